@@ -18,8 +18,8 @@ type cluster struct {
 	api, gateway, ops, hostListen string // listen addresses; ops serves metrics and readiness
 }
 
-// up builds Fairlead, starts a new cluster and waits until its gateway responds.
-func (b *bench) up(ctx context.Context) (*cluster, error) {
+// startCluster builds Fairlead, starts a new cluster and waits until its gateway responds.
+func (b *bench) startCluster(ctx context.Context) (*cluster, error) {
 	program, err := b.build(ctx, "..", "./cmd/fairlead")
 	if err != nil {
 		return nil, err
@@ -65,21 +65,22 @@ func (p *cluster) close() {
 	os.RemoveAll(p.data) // best effort; the parent is removed on exit
 }
 
-// run runs a CLI command against the cluster and returns its output.
-func (p *cluster) run(ctx context.Context, args ...string) (string, error) {
+// runCLI runs a CLI command against the cluster and returns its output.
+func (p *cluster) runCLI(ctx context.Context, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	return runCommand(ctx, p.data, "env", append(append(p.env(), p.program), args...)...)
 }
 
-// deploy deploys the executable backend as service "bench". A different n forces a new revision.
-func (p *cluster) deploy(ctx context.Context, backend string, n int) (string, error) {
-	return p.run(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", n), "--concurrency", "1024", "--", backend)
+// deploy deploys the executable at backendPath as service "bench" and returns the command's output.
+// Changing variant forces a new revision.
+func (p *cluster) deploy(ctx context.Context, backendPath string, variant int) (string, error) {
+	return p.runCLI(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", variant), "--concurrency", "1024", "--", backendPath)
 }
 
 // instancePID returns the process ID of the live instance.
 func (p *cluster) instancePID(ctx context.Context) (int, error) {
-	out, err := p.run(ctx, "status", "bench", "-o", "json")
+	out, err := p.runCLI(ctx, "status", "bench", "-o", "json")
 	if err != nil {
 		return 0, err
 	}

@@ -63,7 +63,7 @@ func (f *fleet) setUp(ctx context.Context, backend string) error {
 			return err
 		}
 	}
-	token, err := f.run(ctx, "token", "create", "--role", "host")
+	token, err := f.runCLI(ctx, "token", "create", "--role", "host")
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (f *fleet) startControl(ctx context.Context) (err error) {
 func (f *fleet) startGateway(ctx context.Context, g *fleetGateway) error {
 	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--host-listen", g.hostListen}
 	if g.process == nil {
-		token, err := f.run(ctx, "token", "create", "--role", "gateway")
+		token, err := f.runCLI(ctx, "token", "create", "--role", "gateway")
 		if err != nil {
 			return err
 		}
@@ -126,8 +126,7 @@ func (f *fleet) close() {
 	os.RemoveAll(f.data) // best effort; the parent is removed on exit
 }
 
-// call invokes a unary API method.
-func (f *fleet) call(ctx context.Context, method string, request, response any) error {
+func (f *fleet) callAPI(ctx context.Context, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -152,10 +151,9 @@ func (f *fleet) call(ctx context.Context, method string, request, response any) 
 	return json.Unmarshal(text, response)
 }
 
-// isServing reports whether revision is recorded as serving, the routes send all traffic to it, and
-// both gateways have acknowledged those routes.
+// isServing reports whether the catalog and both gateways assign all traffic to revision.
 func (f *fleet) isServing(ctx context.Context, revision string) (bool, error) {
-	out, err := f.run(ctx, "status", "bench", "-o", "json")
+	out, err := f.runCLI(ctx, "status", "bench", "-o", "json")
 	if err != nil {
 		return false, nil // the control plane is still starting
 	}

@@ -23,8 +23,8 @@ const (
 
 var connectionCounts = []int{1, 32, 256}
 
-// comparison holds the proxies that the gateway benchmark compares, and their measurements.
-type comparison struct {
+// proxyComparison holds the proxies that the gateway benchmark compares, and their measurements.
+type proxyComparison struct {
 	proxies     []*proxy
 	backendPIDs []int
 	samples     map[string]map[int][]sample // by proxy and connection count; one per round
@@ -42,7 +42,7 @@ type sample struct {
 }
 
 func benchGateway(ctx context.Context, b *bench) (*section, error) {
-	c := &comparison{samples: map[string]map[int][]sample{}, retryBudget: retryBudget}
+	c := &proxyComparison{samples: map[string]map[int][]sample{}, retryBudget: retryBudget}
 	defer func() {
 		for _, p := range c.proxies {
 			p.stop()
@@ -59,9 +59,8 @@ func benchGateway(ctx context.Context, b *bench) (*section, error) {
 	return c.reportSection(b), nil
 }
 
-// setUp starts the other proxies in front of one backend, and Fairlead with its own copy of that
-// backend.
-func (c *comparison) setUp(ctx context.Context, b *bench) (stop func(), err error) {
+// setUp starts every proxy and the backends. stop stops the backend of the non-Fairlead proxies.
+func (c *proxyComparison) setUp(ctx context.Context, b *bench) (stop func(), err error) {
 	program, err := b.buildBackend(ctx)
 	if err != nil {
 		return func() {}, err
@@ -86,13 +85,13 @@ func (c *comparison) setUp(ctx context.Context, b *bench) (stop func(), err erro
 	if err != nil {
 		return backend.stop, err
 	}
-	peers, err := b.startPeers(ctx, address)
+	peers, err := b.startOtherProxies(ctx, address)
 	c.proxies = append([]*proxy{ours}, peers...)
 	return backend.stop, err
 }
 
-func (c *comparison) startFairlead(ctx context.Context, b *bench, backendPath string) (*proxy, error) {
-	p, err := b.up(ctx)
+func (c *proxyComparison) startFairlead(ctx context.Context, b *bench, backendPath string) (*proxy, error) {
+	p, err := b.startCluster(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +109,7 @@ func (c *comparison) startFairlead(ctx context.Context, b *bench, backendPath st
 }
 
 // runRounds samples every proxy at every connection count in each round, rotating their order.
-func (c *comparison) runRounds(ctx context.Context, b *bench) error {
+func (c *proxyComparison) runRounds(ctx context.Context, b *bench) error {
 	for _, p := range c.proxies {
 		c.samples[p.name] = map[int][]sample{}
 		if _, err := b.wrk(ctx, p.address, hostName, 256, time.Second); err != nil { // warm-up
@@ -133,14 +132,14 @@ func (c *comparison) runRounds(ctx context.Context, b *bench) error {
 
 // recordSample measures proxy p under load. It repeats the run if unrelated processes used too much
 // CPU, and records the least disturbed one.
-func (c *comparison) recordSample(ctx context.Context, b *bench, p *proxy, connections int) error {
+func (c *proxyComparison) recordSample(ctx context.Context, b *bench, p *proxy, connections int) error {
 	startedAt := time.Now()
 	waitForIdle(ctx, c.retryBudget)
 	best, err := c.measure(ctx, b, p, connections)
 	if err != nil {
 		return err
 	}
-	c.retryBudget -= time.Since(startedAt) - b.sample
+	c.retryBudget -= time.Since(startedAt) - b.sampleDuration
 	for try := 1; try < maxAttempts && best.noise > maxNoise && c.retryBudget > 0; try++ {
 		startedAt := time.Now()
 		waitForIdle(ctx, c.retryBudget)
@@ -159,12 +158,12 @@ func (c *comparison) recordSample(ctx context.Context, b *bench, p *proxy, conne
 }
 
 // measure runs wrk against p once and returns the throughput, latency and CPU use.
-func (c *comparison) measure(ctx context.Context, b *bench, p *proxy, connections int) (sample, error) {
+func (c *proxyComparison) measure(ctx context.Context, b *bench, p *proxy, connections int) (sample, error) {
 	before, err := c.cpuUsage(p)
 	if err != nil {
 		return sample{}, err
 	}
-	l, err := b.wrk(ctx, p.address, hostName, connections, b.sample)
+	l, err := b.wrk(ctx, p.address, hostName, connections, b.sampleDuration)
 	if err != nil {
 		return sample{}, err
 	}
@@ -176,11 +175,12 @@ func (c *comparison) measure(ctx context.Context, b *bench, p *proxy, connection
 	known := float64(after.proxyAndBackends - before.proxyAndBackends + l.cpu)
 	return sample{
 		wrkResult: l, cpu: time.Duration(after.proxy-before.proxy) * time.Second / ticksPerSecond / time.Duration(l.requests),
-		noise: max(0, all-known) / (b.sample.Seconds() * ticksPerSecond * float64(thisMachine().cores)),
+		noise: max(0, all-known) / (b.sampleDuration.Seconds() * ticksPerSecond * float64(thisMachine().cores)),
 	}, nil
 }
 
-// waitForIdle waits until the machine is mostly idle, for at most limit or 10 s.
+// waitForIdle waits until the machine is mostly idle. It gives up after limit, which is capped at 10
+// s.
 func waitForIdle(ctx context.Context, limit time.Duration) {
 	const interval = 200 * time.Millisecond
 	idle := maxNoise * interval.Seconds() * ticksPerSecond * float64(thisMachine().cores)
@@ -198,12 +198,12 @@ func waitForIdle(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// usageTicks is the CPU time of the proxy, of the proxy plus backends, and of the whole machine.
-type usageTicks struct {
+// cpuTimes holds CPU times in clock ticks of 10 ms.
+type cpuTimes struct {
 	proxy, proxyAndBackends, machine int64
 }
 
-func (c *comparison) cpuUsage(p *proxy) (u usageTicks, err error) {
+func (c *proxyComparison) cpuUsage(p *proxy) (u cpuTimes, err error) {
 	if u.proxy, err = processCPU(p.process.pid()); err != nil {
 		return u, err
 	}
@@ -219,7 +219,7 @@ func (c *comparison) cpuUsage(p *proxy) (u usageTicks, err error) {
 	return u, err
 }
 
-func (c *comparison) reportSection(b *bench) *section {
+func (c *proxyComparison) reportSection(b *bench) *section {
 	measured := table{head: []string{"connections", "proxy", "requests/s", "p50", "p99", "CPU per request", "errors"}}
 	targets := newTargetTable()
 	for _, n := range connectionCounts {
@@ -231,10 +231,10 @@ func (c *comparison) reportSection(b *bench) *section {
 		}
 		ours, caddy := c.samples["Fairlead"][n], c.samples["Caddy"][n]
 		rateRatios := ratios(mapSamples(ours, requestsPerSecond), mapSamples(caddy, requestsPerSecond))
-		targets.addResult(fmt.Sprintf("requests/s relative to Caddy, %d connections", n), spread(rateRatios, "%.2f"),
+		targets.addResult(fmt.Sprintf("requests/s relative to Caddy, %d connections", n), formatMedianRange(rateRatios, "%.2f"),
 			fmt.Sprintf("≥ %.1f", minThroughputRatio), median(rateRatios) >= minThroughputRatio)
 		p99Ratios := ratios(mapSamples(ours, p99Millis), mapSamples(caddy, p99Millis))
-		targets.addResult(fmt.Sprintf("p99 relative to Caddy, %d connections", n), spread(p99Ratios, "%.2f"),
+		targets.addResult(fmt.Sprintf("p99 relative to Caddy, %d connections", n), formatMedianRange(p99Ratios, "%.2f"),
 			fmt.Sprintf("≤ %.1f", maxP99Ratio), median(p99Ratios) <= maxP99Ratio)
 	}
 	relative := table{head: []string{"Fairlead requests/s relative to"}}
@@ -244,7 +244,7 @@ func (c *comparison) reportSection(b *bench) *section {
 	for _, p := range c.proxies[1:] {
 		row := []string{p.name}
 		for _, n := range connectionCounts {
-			row = append(row, spread(ratios(mapSamples(c.samples["Fairlead"][n], requestsPerSecond), mapSamples(c.samples[p.name][n], requestsPerSecond)), "%.2f"))
+			row = append(row, formatMedianRange(ratios(mapSamples(c.samples["Fairlead"][n], requestsPerSecond), mapSamples(c.samples[p.name][n], requestsPerSecond)), "%.2f"))
 		}
 		relative.addRow(row...)
 	}
@@ -253,12 +253,12 @@ func (c *comparison) reportSection(b *bench) *section {
 			"ReverseProxy is from net/http/httputil; relay copies bytes without parsing them, as a baseline for network cost in Go. "+
 			"Unrelated processes used a median of %.0f%% of CPU time (maximum %.0f%%); "+
 			"samples above %.0f%% were retried up to %d times, keeping the least noisy.",
-		b.runs, b.sample, 100*median(c.noise), 100*slices.Max(c.noise), 100*maxNoise, maxAttempts-1)}}
+		b.runs, b.sampleDuration, 100*median(c.noise), 100*slices.Max(c.noise), 100*maxNoise, maxAttempts-1)}}
 }
 
-func mapSamples(all []sample, f func(sample) float64) []float64 {
-	out := make([]float64, len(all))
-	for i, s := range all {
+func mapSamples(samples []sample, f func(sample) float64) []float64 {
+	out := make([]float64, len(samples))
+	for i, s := range samples {
 		out[i] = f(s)
 	}
 	return out

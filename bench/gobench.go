@@ -12,8 +12,8 @@ import (
 // maxReconcileTime is the target time for the controller to check 1,000 unchanged services.
 const maxReconcileTime = 200 * time.Millisecond
 
-// goBench runs the Go benchmarks in pkg that match pattern. It returns every run's value of the
-// metric unit, such as "ns/op", keyed by benchmark name.
+// goBench runs the Go benchmarks in pkg that match pattern. It returns one value per run, keyed by
+// benchmark name. unit selects the metric, such as "ns/op".
 func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime string) (map[string][]float64, error) {
 	out, err := runCommand(ctx, "..", "go", "test", "-run", "^$", "-bench", pattern,
 		"-benchtime", benchtime, "-count", strconv.Itoa(b.runs), "-timeout", "9m", pkg)
@@ -32,7 +32,7 @@ func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime strin
 				if err != nil {
 					return nil, fmt.Errorf("cannot parse %q: %w", lines.Text(), err)
 				}
-				found[trimProcs(f[0])] = append(found[trimProcs(f[0])], v)
+				found[trimGOMAXPROCSSuffix(f[0])] = append(found[trimGOMAXPROCSSuffix(f[0])], v)
 			}
 		}
 	}
@@ -42,8 +42,7 @@ func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime strin
 	return found, nil
 }
 
-// trimProcs removes the GOMAXPROCS suffix from a benchmark name.
-func trimProcs(s string) string {
+func trimGOMAXPROCSSuffix(s string) string {
 	if i := strings.LastIndexByte(s, '-'); i > 0 {
 		if _, err := strconv.Atoi(s[i+1:]); err == nil {
 			return s[:i]
@@ -53,8 +52,8 @@ func trimProcs(s string) string {
 }
 
 // findBySuffix returns the results of the benchmark whose name ends in suffix.
-func findBySuffix(found map[string][]float64, suffix string) ([]float64, error) {
-	for n, v := range found {
+func findBySuffix(results map[string][]float64, suffix string) ([]float64, error) {
+	for n, v := range results {
 		if strings.HasSuffix(n, suffix) {
 			return v, nil
 		}
@@ -76,9 +75,9 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult("one pass over 1,000 unchanged services", spread(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+formatMillis(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
+	t.addResult("one pass over 1,000 unchanged services", formatMedianRange(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+formatMillis(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
 	grown := table{head: []string{"growth", "measured"}}
-	grown.addRow("one pass over 10,000", spread(scaled(tenfold, 1e-6), "%.1f ms"))
+	grown.addRow("one pass over 10,000", formatMedianRange(scaled(tenfold, 1e-6), "%.1f ms"))
 	grown.addRow("10,000 / 1,000 (10 is linear)", fmt.Sprintf("%.1f", median(tenfold)/median(thousand)))
 	return &section{tables: []table{t, grown}}, nil
 }
@@ -93,21 +92,52 @@ func benchStoreCommits(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := table{head: []string{"commits", "per second", "speedup"}}
-	t.addRow("one writer", spread(single, "%.0f"), "1.0")
+	t.addRow("one writer", formatMedianRange(single, "%.0f"), "1.0")
 	for _, callers := range []string{"8", "100"} {
 		grouped, err := findBySuffix(found, "callers="+callers)
 		if err != nil {
 			return nil, err
 		}
-		t.addRow(callers+" concurrent writers, group commit", spread(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
+		t.addRow(callers+" concurrent writers, group commit", formatMedianRange(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
 	}
 	return &section{tables: []table{t}, notes: []string{"Each commit writes one 400-byte document to SQLite with `synchronous=FULL` and is durable when it returns."}}, nil
 }
 
-func scaled(all []float64, factor float64) []float64 {
-	out := make([]float64, len(all))
-	for i, v := range all {
+func scaled(values []float64, factor float64) []float64 {
+	out := make([]float64, len(values))
+	for i, v := range values {
 		out[i] = v * factor
 	}
 	return out
+}
+
+// maxBytesPerSubscriber is a relay's memory target per subscribed client, excluding the connection.
+const maxBytesPerSubscriber = 24 << 10
+
+func benchRelayMemory(ctx context.Context, b *bench) (*section, error) {
+	t := table{head: []string{"metric", "measured", "target", "met"}}
+	for _, row := range []struct {
+		label, unit string
+		limit       float64
+	}{
+		{"memory per subscriber of ten services, excluding transport", "B/subscriber", maxBytesPerSubscriber},
+		{"transport memory, including the client side", "B/transport", 0},
+	} {
+		found, err := b.goBench(ctx, "./internal/dataplane/relay", "^BenchmarkMemory$", row.unit, "1x")
+		if err != nil {
+			return nil, err
+		}
+		all, err := findBySuffix(found, "BenchmarkMemory")
+		if err != nil {
+			return nil, err
+		}
+		target, met := "", ""
+		if row.limit > 0 {
+			if target, met = "≤ 24 KiB", "**no**"; median(all) <= row.limit {
+				met = "yes"
+			}
+		}
+		t.addRow(row.label, formatMedianRange(scaled(all, 1.0/1024), "%.1f KiB"), target, met)
+	}
+	return &section{tables: []table{t}}, nil
 }

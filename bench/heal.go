@@ -24,35 +24,35 @@ const (
 // corruption kills a gateway or the control plane and damages its copy of the route table.
 type corruption struct {
 	name  string
-	apply func(context.Context, *healFleet) error
+	apply func(context.Context, *routeRepairBench) error
 }
 
-// healFleet is a running cluster whose route tables are corrupted to measure how fast it recovers.
-type healFleet struct {
+// routeRepairBench is a running cluster whose route tables are corrupted to measure how fast it recovers.
+type routeRepairBench struct {
 	*fleet
-	tables [2]string // the first gateway's route file, as saved for revisions 1 and 2
-	file   string    // path of that file
+	tables    [2]string // contents of the first gateway's route file at revisions 1 and 2
+	routeFile string    // path of the first gateway's route file
 }
 
-// benchHeal corrupts the route table on a gateway or in the store, and measures the time from restart
+// benchRouteRepair corrupts the route table on a gateway or in the store, and measures the time from restart
 // to recovery.
-func benchHeal(ctx context.Context, b *bench) (*section, error) {
+func benchRouteRepair(ctx context.Context, b *bench) (*section, error) {
 	f, err := b.startFleet(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer f.close()
-	h := &healFleet{fleet: f}
-	if err := h.prepare(ctx); err != nil {
+	h := &routeRepairBench{fleet: f}
+	if err := h.captureRouteTables(ctx); err != nil {
 		return nil, err
 	}
 	t := newTargetTable()
 	t.head = append(t.head, "misrouted responses")
 	for _, d := range []corruption{
-		{"gateway route table truncated", corruptFile(func(h *healFleet) string { return h.tables[1][:len(h.tables[1])/2] })},
-		{"gateway route table edited", corruptFile(func(h *healFleet) string { return strings.ReplaceAll(h.tables[1], "bench-00002", "bench-00001") })},
-		{"gateway route table stale", corruptFile(func(h *healFleet) string { return h.tables[0] })},
-		{"gateway route table deleted", corruptFile(func(*healFleet) string { return "" })},
+		{"gateway route table truncated", corruptFile(func(h *routeRepairBench) string { return h.tables[1][:len(h.tables[1])/2] })},
+		{"gateway route table edited", corruptFile(func(h *routeRepairBench) string { return strings.ReplaceAll(h.tables[1], "bench-00002", "bench-00001") })},
+		{"gateway route table stale", corruptFile(func(h *routeRepairBench) string { return h.tables[0] })},
+		{"gateway route table deleted", corruptFile(func(*routeRepairBench) string { return "" })},
 		{"stored routes edited", corruptStore(`UPDATE documents SET body = replace(body, 'bench-00002', 'bench-00001') WHERE kind = 'routes'`)},
 		{"stored routes truncated", corruptStore(`UPDATE documents SET body = substr(body, 1, length(body)/2) WHERE kind = 'routes'`)},
 		{"stored routes deleted", corruptStore(`DELETE FROM documents WHERE kind = 'routes'`)},
@@ -60,7 +60,7 @@ func benchHeal(ctx context.Context, b *bench) (*section, error) {
 		var elapsed []float64
 		wrong := 0
 		for range b.runs {
-			result, err := h.heal(ctx, d)
+			result, err := h.measureRepair(ctx, d)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", d.name, err)
 			}
@@ -68,22 +68,23 @@ func benchHeal(ctx context.Context, b *bench) (*section, error) {
 			wrong += result.misrouted
 		}
 		slowest := slices.Max(elapsed)
-		t.addRow(d.name, spread(elapsed, "%.0f ms"), "≤ "+formatMillis(maxRepairTime)+", one pass", map[bool]string{true: "yes", false: "**no**"}[slowest <= float64(maxRepairTime.Milliseconds())], fmt.Sprint(wrong))
+		t.addRow(d.name, formatMedianRange(elapsed, "%.0f ms"), "≤ "+formatMillis(maxRepairTime)+", one pass", map[bool]string{true: "yes", false: "**no**"}[slowest <= float64(maxRepairTime.Milliseconds())], fmt.Sprint(wrong))
 	}
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 		"A reconcile pass runs every %s and after each change, and is allowed %s. Each run kills the gateway or control plane, corrupts its route table and restarts it. Time is measured from the startup banner until both gateways serve the correct revision ten times in a row and the status agrees.", reconcileInterval, formatMillis(reconcileBudget))}}, nil
 }
 
-// prepare captures the first gateway's persisted route table for each revision.
-func (h *healFleet) prepare(ctx context.Context) error {
-	h.file = filepath.Join(h.data, "gateway", h.gateways[0].name, "routes")
+// captureRouteTables routes traffic to each of the two deployed revisions in turn, and saves the first gateway's
+// route file each time. The corrupt files are later made from these copies.
+func (h *routeRepairBench) captureRouteTables(ctx context.Context) error {
+	h.routeFile = filepath.Join(h.data, "gateway", h.gateways[0].name, "routes")
 	for i := range 2 {
 		want := fmt.Sprintf("bench-%05d", i+1)
 		if _, _, err := h.rollback(ctx, want); err != nil {
 			return err
 		}
 		err := h.await(ctx, "the route table to be persisted", func() bool {
-			text, err := os.ReadFile(h.file)
+			text, err := os.ReadFile(h.routeFile)
 			h.tables[i] = string(text)
 			return err == nil && strings.Contains(h.tables[i], want)
 		})
@@ -96,19 +97,19 @@ func (h *healFleet) prepare(ctx context.Context) error {
 
 // corruptFile returns a function that kills the first gateway and overwrites its route table file
 // with the result of content. An empty result deletes the file.
-func corruptFile(content func(*healFleet) string) func(context.Context, *healFleet) error {
-	return func(_ context.Context, h *healFleet) error {
+func corruptFile(content func(*routeRepairBench) string) func(context.Context, *routeRepairBench) error {
+	return func(_ context.Context, h *routeRepairBench) error {
 		h.gateways[0].kill()
 		if c := content(h); c != "" {
-			return os.WriteFile(h.file, []byte(c), 0o600)
+			return os.WriteFile(h.routeFile, []byte(c), 0o600)
 		}
-		return os.Remove(h.file)
+		return os.Remove(h.routeFile)
 	}
 }
 
 // corruptStore returns a function that kills the control plane and runs the SQL on its store.
-func corruptStore(statement string) func(context.Context, *healFleet) error {
-	return func(ctx context.Context, h *healFleet) error {
+func corruptStore(statement string) func(context.Context, *routeRepairBench) error {
+	return func(ctx context.Context, h *routeRepairBench) error {
 		h.kill()
 		stores, err := filepath.Glob(filepath.Join(h.data, "control", "*.db"))
 		if err != nil || len(stores) != 1 {
@@ -119,28 +120,29 @@ func corruptStore(statement string) func(context.Context, *healFleet) error {
 	}
 }
 
-type healResult struct {
-	elapsed   time.Duration
-	misrouted int // responses from the wrong revision, excluding errors
+// repairResult describes one recovery from a corrupt route table.
+type repairResult struct {
+	elapsed   time.Duration // from the restart until routing is correct again
+	misrouted int           // responses from the wrong revision, excluding errors
 }
 
-// heal corrupts a route table with d, restarts the process that d killed, and times the repair.
-func (h *healFleet) heal(ctx context.Context, d corruption) (healResult, error) {
+// measureRepair corrupts a route table, restarts the process that owns it, and times the repair.
+func (h *routeRepairBench) measureRepair(ctx context.Context, d corruption) (repairResult, error) {
 	if err := d.apply(ctx, h); err != nil {
-		return healResult{}, err
+		return repairResult{}, err
 	}
 	select {
 	case <-h.done:
 		if err := h.startControl(ctx); err != nil {
-			return healResult{}, err
+			return repairResult{}, err
 		}
 	default:
 		if err := h.startGateway(ctx, h.gateways[0]); err != nil {
-			return healResult{}, err
+			return repairResult{}, err
 		}
 	}
 	const want = "bench-00002"
-	startedAt, found := time.Now(), healResult{}
+	startedAt, found := time.Now(), repairResult{}
 	for right := 0; right < 10; {
 		switch h.servingRevision(ctx) {
 		case want:
@@ -165,7 +167,7 @@ func (h *healFleet) heal(ctx context.Context, d corruption) (healResult, error) 
 
 // servingRevision returns the revision that the gateways route to. It returns "" if a request fails,
 // and both names if they disagree.
-func (h *healFleet) servingRevision(ctx context.Context) string {
+func (h *routeRepairBench) servingRevision(ctx context.Context) string {
 	first := ""
 	for _, g := range h.gateways {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+g.address+"/", nil)

@@ -36,8 +36,8 @@ func (m machine) String() string {
 	return fmt.Sprintf("%d cores, Linux %s, %s", m.cores, m.kernel, m.goVersion)
 }
 
-// commit describes the current Git commit, noting uncommitted changes.
-func commit() string {
+// describeCommit describes the current Git commit, noting uncommitted changes.
+func describeCommit() string {
 	out, err := exec.Command("git", "describe", "--always", "--dirty=, changed").Output()
 	if err != nil {
 		return "an unknown commit"

@@ -31,7 +31,7 @@ var benchmarks = []benchmark{
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
-	{"heal", "recovery from a corrupt route table", benchHeal},
+	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},
 	{"evaluate", "health evaluation and view assembly at regional scale", benchEvaluate},
@@ -44,10 +44,10 @@ var benchmarks = []benchmark{
 
 // bench contains the settings shared by all benchmarks.
 type bench struct {
-	dir    string        // temporary directory, removed on exit
-	quick  bool          // take fewer and shorter samples
-	runs   int           // repetitions of each measurement
-	sample time.Duration // length of each load run
+	dir            string        // temporary directory, removed on exit
+	quick          bool          // take fewer and shorter samples
+	runs           int           // repetitions of each measurement
+	sampleDuration time.Duration // length of each load run
 }
 
 func main() {
@@ -65,7 +65,7 @@ func run(ctx context.Context) error {
 	quick := flag.Bool("quick", false, "take fewer and shorter samples")
 	write := flag.Bool("write", false, "replace the measured sections of RESULTS.md")
 	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 7, 3 with -quick)")
-	flag.DurationVar(&b.sample, "sample", 0, "duration of each load sample (default 3s, 1s with -quick)")
+	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample (default 3s, 1s with -quick)")
 	flag.Usage = usage
 	flag.Parse()
 	b.quick = *quick
@@ -91,18 +91,17 @@ func (b *bench) setDefaults() {
 			b.runs = 3
 		}
 	}
-	if b.sample <= 0 {
-		b.sample = 3 * time.Second
+	if b.sampleDuration <= 0 {
+		b.sampleDuration = 3 * time.Second
 		if b.quick {
-			b.sample = time.Second
+			b.sampleDuration = time.Second
 		}
 	}
 }
 
-// runAll runs the chosen benchmarks, continuing after failures. If write is set, it updates
-// RESULTS.md.
-func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) error {
-	m, at := thisMachine(), commit() // before -write modifies the tree
+// runAll runs the chosen benchmarks, continuing after failures. saveResults updates RESULTS.md.
+func (b *bench) runAll(ctx context.Context, chosen []benchmark, saveResults bool) error {
+	m, at := thisMachine(), describeCommit() // before -write modifies the tree
 	fmt.Println(m)
 	var failed []string
 	for _, one := range chosen {
@@ -114,8 +113,8 @@ func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) erro
 			continue
 		}
 		s.name, s.description, s.command = one.name, one.description, b.commandToReproduce(one.name)
-		fmt.Print(s.text())
-		if write {
+		fmt.Print(s.markdown())
+		if saveResults {
 			if err := writeSection("RESULTS.md", s, m, at); err != nil {
 				return err
 			}
@@ -132,7 +131,7 @@ func (b *bench) commandToReproduce(name string) string {
 	if b.quick {
 		c += " -quick"
 	}
-	return fmt.Sprintf("%s -runs %d -sample %s %s", c, b.runs, b.sample, name)
+	return fmt.Sprintf("%s -runs %d -sample %s %s", c, b.runs, b.sampleDuration, name)
 }
 
 func benchmarksByName(args []string) ([]benchmark, error) {

@@ -19,14 +19,14 @@ type proxy struct {
 	stop    func()
 }
 
-// startPeers starts the proxies that Fairlead is compared with. All of them reuse backend
+// startOtherProxies starts the proxies that Fairlead is compared with. All of them reuse backend
 // connections, disable logging and use every CPU.
-func (b *bench) startPeers(ctx context.Context, backend string) ([]*proxy, error) {
+func (b *bench) startOtherProxies(ctx context.Context, backend string) ([]*proxy, error) {
 	var all []*proxy
 	for _, one := range []struct {
 		name  string
 		start func(ctx context.Context, listen, backend string) (*process, error)
-	}{{"Caddy", b.startCaddy}, {"HAProxy", b.startHAProxy}, {"ReverseProxy", b.startGo("reverseproxy")}, {"relay", b.startGo("relay")}} {
+	}{{"Caddy", b.startCaddy}, {"HAProxy", b.startHAProxy}, {"ReverseProxy", b.goProxyStarter("reverseproxy")}, {"relay", b.goProxyStarter("relay")}} {
 		listen, err := freeAddress()
 		if err != nil {
 			return all, err
@@ -114,10 +114,10 @@ func (b *bench) startHAProxy(_ context.Context, listen, backend string) (*proces
 	return startProcess(nil, name, "-db", "-q", "-f", file)
 }
 
-// startGo returns a function that builds and starts the Go proxy in the directory named command.
-func (b *bench) startGo(command string) func(ctx context.Context, listen, backend string) (*process, error) {
+// goProxyStarter returns a function that builds and starts the Go proxy in dir.
+func (b *bench) goProxyStarter(dir string) func(ctx context.Context, listen, backend string) (*process, error) {
 	return func(ctx context.Context, listen, backend string) (*process, error) {
-		program, err := b.build(ctx, ".", "./"+command)
+		program, err := b.build(ctx, ".", "./"+dir)
 		if err != nil {
 			return nil, err
 		}

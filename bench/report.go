@@ -32,8 +32,8 @@ func (t *table) addResult(label, measured, target string, met bool) {
 	t.addRow(label, measured, target, map[bool]string{true: "yes", false: "**no**"}[met])
 }
 
-// text renders the section as Markdown.
-func (s *section) text() string {
+// markdown renders the section as Markdown.
+func (s *section) markdown() string {
 	var b strings.Builder
 	for _, t := range s.tables {
 		b.WriteByte('\n')
@@ -83,19 +83,15 @@ func writeSection(file string, s *section, m machine, gitCommit string) error {
 	}
 	parts := strings.Split(string(old), "\n## ")
 	parts[0] = resultsPreface
-	text := fmt.Sprintf("%s: %s\n\n`%s` at %s; %s.\n%s", s.name, s.description, s.command, gitCommit, m, s.text())
+	text := fmt.Sprintf("%s: %s\n\n`%s` at %s; %s.\n%s", s.name, s.description, s.command, gitCommit, m, s.markdown())
 	place := slices.IndexFunc(parts[1:], func(p string) bool { return strings.HasPrefix(p, s.name+":") })
 	if place >= 0 {
 		parts[1+place] = text
 	} else {
 		parts = append(parts, text)
 	}
-	return os.WriteFile(file, []byte(strings.Join(trimSpaceAll(parts), "\n\n## ")+"\n"), 0o644)
-}
-
-func trimSpaceAll(parts []string) []string {
 	for i, p := range parts {
 		parts[i] = strings.TrimSpace(p)
 	}
-	return parts
+	return os.WriteFile(file, []byte(strings.Join(parts, "\n\n## ")+"\n"), 0o644)
 }

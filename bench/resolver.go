@@ -29,7 +29,7 @@ func benchResolverPick(ctx context.Context, b *bench) (*section, error) {
 		if err != nil {
 			return nil, err
 		}
-		t.addResult(row.label, spread(all, row.format), row.target, median(all) <= row.limit)
+		t.addResult(row.label, formatMedianRange(all, row.format), row.target, median(all) <= row.limit)
 	}
 	return &section{tables: []table{t}, notes: []string{
 		"One service with 3,000 endpoints in three zones, one of them local. The p99 is measured on one goroutine and includes reading the clock.",
@@ -46,7 +46,7 @@ func benchResolverColdStart(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult("from Open to the first pick", spread(scaled(all, 1e-6), "%.0f ms"), "≤ 50 ms", median(all) <= maxColdStart)
+	t.addResult("from Open to the first pick", formatMedianRange(scaled(all, 1e-6), "%.0f ms"), "≤ 50 ms", median(all) <= maxColdStart)
 	return &section{tables: []table{t}, notes: []string{
 		"450 views with 60,000 endpoints in total, read from the page cache while the control plane is unreachable.",
 	}}, nil

@@ -62,7 +62,7 @@ const watchDelay = 50 * time.Millisecond
 
 // rollback rolls back to a revision that is still running. It returns the times from the API call
 // until the gateways acknowledged the routes, and until the last step finished.
-func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, finished time.Duration, err error) {
+func (f *fleet) rollback(ctx context.Context, revision string) (acknowledged, finished time.Duration, err error) {
 	type request struct {
 		Service string `json:"service"`
 		To      string `json:"to"`
@@ -72,20 +72,20 @@ func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, finished
 		Warm       bool
 	}
 	startedAt := time.Now()
-	if err := f.call(ctx, "RollbackService", request{"bench", to}, &done); err != nil {
+	if err := f.callAPI(ctx, "RollbackService", request{"bench", revision}, &done); err != nil {
 		return 0, 0, err
 	}
 	time.Sleep(watchDelay)
 	elapsed, err := f.stepFinishTimes(ctx, done.Generation)
 	if err == nil && (!done.Warm || elapsed["publish"].IsZero() || elapsed["record"].IsZero()) {
-		err = fmt.Errorf("%s was not warm, or step timings are missing", to)
+		err = fmt.Errorf("%s was not warm, or step timings are missing", revision)
 	}
 	return elapsed["publish"].Sub(startedAt), elapsed["record"].Sub(startedAt), err
 }
 
 // stepFinishTimes waits for the given generation's rollout, and returns when each step finished.
 func (f *fleet) stepFinishTimes(ctx context.Context, generation int) (map[string]time.Time, error) {
-	body, err := f.watch(ctx, generation)
+	body, err := f.watchDeploy(ctx, generation)
 	if err != nil {
 		return nil, err
 	}
@@ -140,9 +140,9 @@ func (s *fsyncSampler) sample(n int) error {
 
 func (s *fsyncSampler) close() { s.file.Close() } // the error is ignored, as the data is not needed
 
-// percentile returns the p-quantile of all, for p between 0 and 1.
-func percentile(all []time.Duration, p float64) time.Duration {
-	s := slices.Sorted(slices.Values(all))
+// percentile returns the p-quantile of durations, for p between 0 and 1.
+func percentile(durations []time.Duration, p float64) time.Duration {
+	s := slices.Sorted(slices.Values(durations))
 	return s[int(p*float64(len(s)-1))]
 }
 

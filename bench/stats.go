@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// median returns the median of all, or zero if it is empty.
-func median[T cmp.Ordered](all []T) T {
-	s := slices.Sorted(slices.Values(all))
+// median returns the median of values, or zero if there are none.
+func median[T cmp.Ordered](values []T) T {
+	s := slices.Sorted(slices.Values(values))
 	if len(s) == 0 {
 		var none T
 		return none
@@ -17,11 +17,11 @@ func median[T cmp.Ordered](all []T) T {
 	return s[(len(s)-1)/2]
 }
 
-// ratios returns over[i]/under[i] for each index that both slices have.
-func ratios(over, under []float64) []float64 {
-	all := make([]float64, 0, len(over))
-	for i := range min(len(over), len(under)) {
-		all = append(all, over[i]/under[i])
+// ratios divides two slices element by element, stopping at the end of the shorter one.
+func ratios(numerators, denominators []float64) []float64 {
+	all := make([]float64, 0, len(numerators))
+	for i := range min(len(numerators), len(denominators)) {
+		all = append(all, numerators[i]/denominators[i])
 	}
 	return all
 }
@@ -30,7 +30,7 @@ func formatMillis(d time.Duration) string {
 	return fmt.Sprintf("%.0f ms", float64(d)/float64(time.Millisecond))
 }
 
-// spread formats a series as "median (min to max)".
-func spread(all []float64, format string) string {
-	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(all), slices.Min(all), slices.Max(all))
+// formatMedianRange formats a series as "median (min to max)".
+func formatMedianRange(values []float64, format string) string {
+	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(values), slices.Min(values), slices.Max(values))
 }

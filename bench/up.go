@@ -23,7 +23,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 	var elapsed []float64
 	for range b.runs {
 		startedAt := time.Now()
-		p, err := b.up(ctx)
+		p, err := b.startCluster(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -31,7 +31,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 		p.close()
 	}
 	s := newTargetTable()
-	s.addResult("startup to first gateway response", spread(elapsed, "%.0f ms"), "≤ "+formatMillis(maxStartup), median(elapsed) <= float64(maxStartup.Milliseconds()))
+	s.addResult("startup to first gateway response", formatMedianRange(elapsed, "%.0f ms"), "≤ "+formatMillis(maxStartup), median(elapsed) <= float64(maxStartup.Milliseconds()))
 	if err := b.measureIdle(ctx, &s); err != nil {
 		return nil, err
 	}
@@ -45,7 +45,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 
 // measureIdle adds an idle cluster's memory use to t, before and after deploying one service.
 func (b *bench) measureIdle(ctx context.Context, t *table) error {
-	p, err := b.up(ctx)
+	p, err := b.startCluster(ctx)
 	if err != nil {
 		return err
 	}

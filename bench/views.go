@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// fanout is a pair of processes: a server that streams endpoint lists, and its simulated clients.
-type fanout struct {
+// fanoutProcesses is a pair of processes: a server that streams endpoint lists, and its simulated clients.
+type fanoutProcesses struct {
 	server             *exec.Cmd
 	in                 io.WriteCloser
 	out                *bufio.Scanner
@@ -32,23 +32,25 @@ type fanoutResult struct {
 	Churned   *struct {
 		Changes                int
 		Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
-		In5, In15, In30        float64 // fraction acknowledged within 5, 15 and 30 s
-		Window, Behind         float64 // seconds: longest publishing delay; last change to last ack
+		In5, In15              float64 // fraction of removals acknowledged within 5 s and 15 s
+		In30                   float64 // fraction of additions acknowledged within 30 s
+		Window                 float64 // longest time for which the server deferred additions, in seconds
+		Behind                 float64 // catch-up time after the last change, in seconds; -1 if over a minute
 	}
 	Bytes             int64   // sent to subscribers
 	CPU               float64 // seconds
 	HeapKiB, StackKiB int64
 }
 
-// startFanout runs program (the ./fanout binary) as a Fairlead or xDS server, and again as its
-// subscribers. It waits until they have their initial data. endpoints is the number per service.
-func (b *bench) startFanout(ctx context.Context, program string, useFairlead bool, subscribers, endpoints int) (_ *fanout, err error) {
+// startFanout starts a Fairlead or xDS server and its subscribers, and waits for the initial sync.
+// program is the path of the ./fanout binary, which runs both.
+func (b *bench) startFanout(ctx context.Context, program string, useFairlead bool, subscribers, endpointsPerService int) (_ *fanoutProcesses, err error) {
 	address, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
-	args := []string{fmt.Sprintf("-ours=%t", useFairlead), "-subscribers", strconv.Itoa(subscribers), "-endpoints", strconv.Itoa(endpoints)}
-	c := &fanout{subscribers: subscribers, server: exec.CommandContext(ctx, program, append(args, "-listen", address)...)}
+	args := []string{fmt.Sprintf("-ours=%t", useFairlead), "-subscribers", strconv.Itoa(subscribers), "-endpoints", strconv.Itoa(endpointsPerService)}
+	c := &fanoutProcesses{subscribers: subscribers, server: exec.CommandContext(ctx, program, append(args, "-listen", address)...)}
 	c.server.Stderr = os.Stderr
 	c.server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if c.in, err = c.server.StdinPipe(); err != nil {
@@ -91,7 +93,7 @@ func (b *bench) startFanout(ctx context.Context, program string, useFairlead boo
 }
 
 // send sends a command to the server and returns its response.
-func (c *fanout) send(command string) (m fanoutResult, err error) {
+func (c *fanoutProcesses) send(command string) (m fanoutResult, err error) {
 	if _, err := fmt.Fprintln(c.in, command); err != nil {
 		return m, fmt.Errorf("cannot send a command to the view server: %w", err)
 	}
@@ -101,7 +103,7 @@ func (c *fanout) send(command string) (m fanoutResult, err error) {
 	return m, json.Unmarshal(c.out.Bytes(), &m)
 }
 
-func (c *fanout) stop() {
+func (c *fanoutProcesses) stop() {
 	c.server.Process.Kill() // it has no state to save
 	c.server.Wait()
 	if c.client != nil {
@@ -110,13 +112,13 @@ func (c *fanout) stop() {
 	}
 }
 
-func (c *fanout) kibPerSubscriber() float64 {
+func (c *fanoutProcesses) kibPerSubscriber() float64 {
 	return float64(c.loadedKiB-c.baseKiB) / float64(c.subscribers)
 }
 
-// measureFailures fails and restores an instance n times. It returns the medians per failure of the
-// acknowledgement latency (seconds), bytes sent and server CPU time (seconds).
-func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err error) {
+// measureFailures fails and restores an endpoint n times, and returns the median of each measurement.
+// p99 and p999 are acknowledgement latencies in seconds.
+func (c *fanoutProcesses) measureFailures(n int) (p99, p999, bytesSent, cpuSeconds float64, err error) {
 	var a, aa, bs, cs []float64
 	for range n {
 		m, err := c.send("fail")
@@ -128,26 +130,26 @@ func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err erro
 	return median(a), median(aa), median(bs), median(cs), nil
 }
 
-// benchViews measures how fast changes to views (services' endpoint lists) reach many subscribers.
+// benchViews measures how fast view changes reach many subscribers.
 func benchViews(ctx context.Context, b *bench) (*section, error) {
 	program, err := b.build(ctx, ".", "./fanout")
 	if err != nil {
 		return nil, err
 	}
 	s, t := &section{}, newTargetTable()
-	large, medium, small, rounds := 60_000, 6_000, 600, 3
-	steady, burst, rate := 20*time.Second, time.Minute, 15*time.Second
+	large, medium, small, failureCount := 60_000, 6_000, 600, 3
+	steadyDuration, burstDuration, rate := 20*time.Second, time.Minute, 15*time.Second
 	if b.quick {
-		large, medium, small, rounds = 3_000, 600, 60, 2
-		steady, burst, rate = 5*time.Second, 10*time.Second, 5*time.Second
+		large, medium, small, failureCount = 3_000, 600, 60, 2
+		steadyDuration, burstDuration, rate = 5*time.Second, 10*time.Second, 5*time.Second
 	}
-	if err := b.measureFanout(ctx, program, &t, large, rounds, steady, burst); err != nil {
+	if err := b.measureFanout(ctx, program, &t, large, failureCount, steadyDuration, burstDuration); err != nil {
 		return nil, err
 	}
-	if err := b.compareWithXDS(ctx, program, &t, medium, 100, rounds, rate, 30); err != nil {
+	if err := b.compareWithXDS(ctx, program, &t, medium, 100, failureCount, rate, 30); err != nil {
 		return nil, err
 	}
-	if err := b.compareWithXDS(ctx, program, &t, small, 3000, rounds, 0, 1000); err != nil {
+	if err := b.compareWithXDS(ctx, program, &t, small, 3000, failureCount, 0, 1000); err != nil {
 		return nil, err
 	}
 	s.tables = append(s.tables, t)
@@ -157,10 +159,9 @@ func benchViews(ctx context.Context, b *bench) (*section, error) {
 	return s, nil
 }
 
-// measureFanout measures how fast endpoint changes reach subscribers, and adds the results to t.
-// rounds is the number of single endpoint failures to time. steady and burst are the durations of two
-// further phases, with a moderate and a high rate of changes.
-func (b *bench) measureFanout(ctx context.Context, program string, t *table, subscribers, rounds int, steady, burst time.Duration) error {
+// measureFanout measures how fast endpoint changes reach subscribers, and adds the results to t. It
+// times isolated failures, then a steady rate of changes, then a burst.
+func (b *bench) measureFanout(ctx context.Context, program string, t *table, subscribers, failureCount int, steadyDuration, burstDuration time.Duration) error {
 	c, err := b.startFanout(ctx, program, true, subscribers, 20)
 	if err != nil {
 		return err
@@ -169,7 +170,7 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 	label := formatWithCommas(subscribers) + " subscribers"
 	t.addRow(label+": initial sync", fmt.Sprintf("%.0f s", c.syncTime.Seconds()), "", "")
 	t.addRow(label+": server memory per subscriber, including transport", fmt.Sprintf("%.1f KiB", c.kibPerSubscriber()), "", "")
-	p99, p999, _, _, err := c.measureFailures(rounds)
+	p99, p999, _, _, err := c.measureFailures(failureCount)
 	if err != nil {
 		return err
 	}
@@ -180,7 +181,7 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 		rate     int
 		d        time.Duration
 		failures int
-	}{{"2,500 changes a minute", 42, steady, 50}, {"40,000 changes a minute", 667, burst, 5}} {
+	}{{"2,500 changes a minute", 42, steadyDuration, 50}, {"40,000 changes a minute", 667, burstDuration, 5}} {
 		m, err := c.send(fmt.Sprintf("churn %d %s %d", x.rate, x.d, x.failures))
 		if err != nil {
 			return err
@@ -193,10 +194,10 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 	return nil
 }
 
-// compareWithXDS compares Fairlead with Envoy's go-control-plane and adds the results to t. rounds is
-// the number of single endpoint failures to time, and churn is the duration of a phase of continuous
-// changes. Fairlead's target is to send minByteReduction times fewer bytes.
-func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, subscribers, endpoints, rounds int, churn time.Duration, minByteReduction float64) error {
+// compareWithXDS compares Fairlead with Envoy's go-control-plane and adds the results to t. It times
+// isolated endpoint failures, then continuous changes for churnDuration. Fairlead's target is to send
+// minByteReduction times fewer bytes.
+func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, subscribers, endpoints, failureCount int, churnDuration time.Duration, minByteReduction float64) error {
 	type figures struct{ p99, bytes, cpu, each, behind, made float64 }
 	var got [2]figures
 	for i, ours := range []bool{true, false} {
@@ -206,10 +207,10 @@ func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, su
 		}
 		f := &got[i]
 		f.each = c.kibPerSubscriber()
-		if f.p99, _, f.bytes, f.cpu, err = c.measureFailures(rounds); err == nil && churn > 0 {
+		if f.p99, _, f.bytes, f.cpu, err = c.measureFailures(failureCount); err == nil && churnDuration > 0 {
 			var m fanoutResult
-			if m, err = c.send(fmt.Sprintf("churn 667 %s 5", churn)); err == nil {
-				f.behind, f.made = m.Churned.Behind, float64(m.Churned.Changes)/churn.Seconds()
+			if m, err = c.send(fmt.Sprintf("churn 667 %s 5", churnDuration)); err == nil {
+				f.behind, f.made = m.Churned.Behind, float64(m.Churned.Changes)/churnDuration.Seconds()
 				if ours {
 					h := m.Churned
 					t.addResult(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", formatWithCommas(subscribers), endpoints),
@@ -228,8 +229,8 @@ func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, su
 	t.addResult(size+"bytes (peer, ratio)", fmt.Sprintf("%.2f MiB (%.1f MiB, 1/%.0f)", o.bytes/(1<<20), x.bytes/(1<<20), x.bytes/o.bytes), fmt.Sprintf("≤ 1/%.0f", minByteReduction), o.bytes <= x.bytes/minByteReduction)
 	t.addResult(size+"server CPU (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.cpu, x.cpu, o.cpu/x.cpu), "≤ 1/3", o.cpu <= x.cpu/3)
 	t.addRow(size+"server memory per subscriber (peer)", fmt.Sprintf("%.1f KiB (%.1f KiB)", o.each, x.each), "", "")
-	if churn > 0 {
-		t.addRow(fmt.Sprintf("%s × %d, 667 changes/s offered for %s: achieved rate, catch-up time (peer)", formatWithCommas(subscribers), endpoints, churn),
+	if churnDuration > 0 {
+		t.addRow(fmt.Sprintf("%s × %d, 667 changes/s offered for %s: achieved rate, catch-up time (peer)", formatWithCommas(subscribers), endpoints, churnDuration),
 			fmt.Sprintf("%.0f, %s (%.0f, %s)", o.made, formatCatchUpTime(o.behind), x.made, formatCatchUpTime(x.behind)), "", "")
 	}
 	return nil

@@ -183,7 +183,7 @@ func deleteAndRecreate(t *testing.T, p *cluster, _ *faults, name string) {
 func padHistory(p *cluster, name string, n int) {
 	p.t.Helper()
 	p.control.kill()
-	var a store.Apply
+	var a store.Transaction
 	a.ID = ulid.Make().String()
 	for i := range n {
 		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}

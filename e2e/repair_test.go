@@ -45,7 +45,7 @@ func markServing(name string) func(s store.Store) error {
 			return err
 		}
 		body := bytes.Replace(d.Body, []byte(`"state":"failed"`), []byte(`"state":"serving"`), 1)
-		_, err = s.Apply(ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: d.Key, Expect: d.Version, Body: body}}})
+		_, err = s.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: []store.Write{{Key: d.Key, Expect: d.Version, Body: body}}})
 		return err
 	}
 }

@@ -6,38 +6,38 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// member is an endpoint that can be picked, with this client's request statistics for it.
-type member struct {
+// lbEndpoint is an endpoint with this client's load-balancing weights and request statistics for it.
+type lbEndpoint struct {
 	*view.Endpoint // points into the view
 	*endpointStats
 	weight          int64 // always positive
 	effectiveWeight int64 // weight after applying the traffic split; may be 0
 }
 
-// aliasTable samples members by weight in two memory accesses, using Walker's alias method. It is
+// aliasTable samples endpoints by weight in two memory accesses, using Walker's alias method. It is
 // immutable. The zero value is empty.
 type aliasTable struct {
-	slots []aliasSlot
-	total float64 // sum of the weights
+	entries []aliasEntry
+	total   float64 // sum of the weights
 }
 
-// aliasSlot is one equally likely entry of an aliasTable. Once it is drawn, a random number up to
-// threshold selects its own member, and a higher one selects the member at index alias.
-type aliasSlot struct {
-	member    *member
-	stats     *endpointStats // stats and weight are copied from member to avoid a cache miss
+// aliasEntry is one equally likely entry of an aliasTable. Once it is drawn, a random number up to
+// threshold selects its own endpoint, and a higher one selects the entry at index alias.
+type aliasEntry struct {
+	endpoint  *lbEndpoint
+	stats     *endpointStats // stats and weight are copied from endpoint to avoid a cache miss
 	weight    int64
 	alias     uint32
 	threshold uint32
 }
 
-// newAliasTable builds a weighted sampler over each members[i] for which weight(i) is positive.
-func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
-	d := aliasTable{slots: make([]aliasSlot, 0, len(members))}
-	shares := make([]float64, 0, len(members)) // weight of each slot, later divided by the mean
-	for i, m := range members {
+// newAliasTable builds a weighted sampler over each endpoints[i] for which weight(i) is positive.
+func newAliasTable(endpoints []*lbEndpoint, weight func(i int) float64) aliasTable {
+	d := aliasTable{entries: make([]aliasEntry, 0, len(endpoints))}
+	shares := make([]float64, 0, len(endpoints)) // weight of each entry, later divided by the mean
+	for i, m := range endpoints {
 		if w := weight(i); w > 0 {
-			d.slots, shares = append(d.slots, aliasSlot{m, m.endpointStats, m.effectiveWeight, 0, ^uint32(0)}), append(shares, w)
+			d.entries, shares = append(d.entries, aliasEntry{m, m.endpointStats, m.effectiveWeight, 0, ^uint32(0)}), append(shares, w)
 			d.total += w
 		}
 	}
@@ -52,10 +52,10 @@ func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
 			large = append(large, i)
 		}
 	}
-	for len(small) > 0 && len(large) > 0 { // fill each underweight slot from an overweight one
+	for len(small) > 0 && len(large) > 0 { // fill each underweight entry from an overweight one
 		s, l := small[len(small)-1], large[len(large)-1]
 		small = small[:len(small)-1]
-		d.slots[s].alias, d.slots[s].threshold = uint32(l), uint32(shares[s]*(1<<32-1))
+		d.entries[s].alias, d.entries[s].threshold = uint32(l), uint32(shares[s]*(1<<32-1))
 		if shares[l] -= 1 - shares[s]; shares[l] < 1 {
 			large = large[:len(large)-1]
 			small = append(small, l)
@@ -64,13 +64,13 @@ func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
 	return d
 }
 
-// sample uses the given random bits to choose a slot by weight. The table must not be empty.
-func (d *aliasTable) sample(random uint64) *aliasSlot {
-	s := &d.slots[(random>>32)*uint64(len(d.slots))>>32]
+// sample uses the given random bits to choose an entry by weight. The table must not be empty.
+func (d *aliasTable) sample(random uint64) *aliasEntry {
+	s := &d.entries[(random>>32)*uint64(len(d.entries))>>32]
 	if uint32(random) <= s.threshold {
 		return s
 	}
-	return &d.slots[s.alias]
+	return &d.entries[s.alias]
 }
 
 // nextRandom derives a practically independent random number from x with SplitMix64.
@@ -87,8 +87,8 @@ const maxSamples = 4
 // pick draws two endpoints at random and returns the one with fewer in-flight requests per unit of
 // weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. It
 // returns nil if the table is empty or repeated draws find only ejected endpoints.
-func (d *aliasTable) pick(random uint64) *member {
-	if len(d.slots) == 0 {
+func (d *aliasTable) pick(random uint64) *lbEndpoint {
+	if len(d.entries) == 0 {
 		return nil
 	}
 	for range maxSamples {
@@ -100,14 +100,14 @@ func (d *aliasTable) pick(random uint64) *member {
 		case xOut && yOut:
 			continue
 		case yOut:
-			return x.member
+			return x.endpoint
 		case xOut:
-			return y.member
+			return y.endpoint
 		}
 		if y.stats.inflight.Load()*x.weight < x.stats.inflight.Load()*y.weight {
-			return y.member
+			return y.endpoint
 		}
-		return x.member
+		return x.endpoint
 	}
 	return nil
 }

@@ -50,9 +50,9 @@ type Config struct {
 	// Zone is the client's zone, whose endpoints are preferred. The default comes from [EnvZone]. If
 	// both are empty, no zone is preferred.
 	Zone string
-	// Revision is the revision of the calling program. The default comes from [EnvRevision]. Revision
-	// and Zone are reported with outcomes, so that failures seen only by the callers of one revision or
-	// zone are not attributed to the instances they call.
+	// Revision is the revision of the calling program. The default comes from [EnvRevision]. It is
+	// reported with outcomes, so that the control plane can tell a faulty caller from a faulty
+	// instance.
 	Revision string
 	// Fallback maps service names to addresses that are used until the service's endpoints are known.
 	// The outcomes of requests to these addresses are not reported to the control plane.
@@ -136,22 +136,21 @@ func (c *Config) dialOptions() []grpc.DialOption {
 	return append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(c.TLS))}, c.Dial...)
 }
 
-// loadIdentity prepares to authenticate to the control plane. In views it sets only the client's name
-// and dial options. creds is the certificate directory, or nil if cfg has custom credentials. An
-// empty directory is not an error, because the host may write the certificate later.
-func loadIdentity(cfg *Config) (views viewclient.Config, creds *credential.Dir, err error) {
+// loadIdentity loads the credentials for connecting to the control plane. The returned clientConfig
+// has only the name and dial options set. certDir is nil if cfg has custom credentials.
+func loadIdentity(cfg *Config) (clientConfig viewclient.Config, certDir *credential.Dir, err error) {
 	if cfg.hasCustomCredentials() {
 		return viewclient.Config{Name: cfg.Name, Dial: cfg.dialOptions()}, nil, nil
 	}
 	if _, err := os.Stat(cfg.IdentityDir); err != nil {
-		return views, nil, fmt.Errorf("%w: cannot access the identity directory: %w", ErrConfig, err)
+		return clientConfig, nil, fmt.Errorf("%w: cannot access the identity directory: %w", ErrConfig, err)
 	}
-	creds, err = credential.Open(cfg.IdentityDir)
+	certDir, err = credential.Open(cfg.IdentityDir) // may be empty until the host writes the certificate
 	if err != nil && !errors.Is(err, credential.ErrNotFound) {
-		return views, nil, fmt.Errorf("%w: %w", ErrConfig, err)
+		return clientConfig, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(creds.TLS()))}, cfg.Dial...)
-	return viewclient.Config{Name: "by identity", NameFunc: creds.Name, Dial: dial}, creds, nil
+	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(certDir.TLS()))}, cfg.Dial...)
+	return viewclient.Config{Name: "by identity", NameFunc: certDir.Name, Dial: dial}, certDir, nil
 }
 
 // newRenewCall returns a function that tries each server in turn to renew the certificate.

@@ -64,43 +64,43 @@ const (
 	EjectedStale       EjectionReason = "another instance at its address"
 )
 
-// recordOutcome counts one request's result in n. Failures may suspend use of that endpoint.
-func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
+// recordOutcome adds one request's outcome to an endpoint's stats. A failure may eject the endpoint.
+func (p *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 	switch o {
 	case Good:
-		n.ok.Add(1)
-		if n.failureStreak.Load() != 0 {
-			n.failureStreak.Store(0)
+		stats.ok.Add(1)
+		if stats.failureStreak.Load() != 0 {
+			stats.failureStreak.Store(0)
 		}
 	case Failed:
-		n.failed.Add(1)
-		p.recordFailure(n, 1, EjectedConsecutive)
+		stats.failed.Add(1)
+		p.recordFailure(stats, 1, EjectedConsecutive)
 	case Refused:
-		n.refused.Add(1)
-		n.failed.Add(1)
-		p.recordFailure(n, int32(p.ejection.ConsecutiveFailures+1)/2, EjectedRefused)
+		stats.refused.Add(1)
+		stats.failed.Add(1)
+		p.recordFailure(stats, int32(p.ejection.ConsecutiveFailures+1)/2, EjectedRefused)
 	case Stale:
-		p.maybeEject(n, EjectedStale)
+		p.maybeEject(stats, EjectedStale)
 	}
 }
 
-// recordFailure counts one failed request as weight consecutive failures of endpoint n. Whenever the
-// count crosses a multiple of ConsecutiveFailures, it tries to eject n for the given reason.
-func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReason) {
+// recordFailure adds increment to an endpoint's count of consecutive failures. It tries to eject the
+// endpoint each time the count reaches or passes a multiple of Ejection.ConsecutiveFailures.
+func (p *serviceBalancer) recordFailure(stats *endpointStats, increment int32, reason EjectionReason) {
 	limit := int32(p.ejection.ConsecutiveFailures)
-	if now := n.failureStreak.Add(weight); now/limit != (now-weight)/limit {
-		p.maybeEject(n, reason)
+	if now := stats.failureStreak.Add(increment); now/limit != (now-increment)/limit {
+		p.maybeEject(stats, reason)
 	}
 }
 
-// maybeEject temporarily stops picking the failing endpoint n, if the [Ejection] limits allow it.
-func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
+// maybeEject ejects the failing endpoint that stats belongs to, if the [Ejection] limits allow it.
+func (p *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReason) {
 	if p.ejection.Disabled {
 		return
 	}
 	p.mu.Lock()
 	s := p.summarizeLocked()
-	ejected := p.tryEjectLocked(n, reason, p.clock(), &s)
+	ejected := p.tryEjectLocked(stats, reason, p.clock(), &s)
 	p.mu.Unlock()
 	if ejected {
 		p.dirty.Store(true)
@@ -108,15 +108,15 @@ func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 	}
 }
 
-// poolSummary aggregates the statistics of a service's endpoints.
-type poolSummary struct {
-	active, ejected int            // endpoints in use, and those suspended for failing
+// endpointTotals aggregates the statistics of a service's endpoints.
+type endpointTotals struct {
+	active, ejected int            // numbers of endpoints
 	results         outlier.Counts // recent successes and failures of the active endpoints
 }
 
 // summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests.
-func (p *pool) summarizeLocked() (s poolSummary) {
-	for _, m := range p.members {
+func (p *serviceBalancer) summarizeLocked() (s endpointTotals) {
+	for _, m := range p.endpoints {
 		if m.ejected.Load() {
 			s.ejected++
 			continue
@@ -127,40 +127,40 @@ func (p *pool) summarizeLocked() (s poolSummary) {
 	return s
 }
 
-// tryEjectLocked temporarily stops using endpoint n, updates the totals in s and returns true. It
-// returns false if n is already ejected, too few would remain, or n's soft failures match its peers'.
-func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.Duration, s *poolSummary) bool {
-	if n.ejected.Load() {
+// tryEjectLocked ejects the endpoint that stats belongs to if the [Ejection] rules allow it, and
+// reports whether it did. It updates totals to match. now is the time since Open.
+func (p *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionReason, now time.Duration, totals *endpointTotals) bool {
+	if stats.ejected.Load() {
 		return false
 	}
-	own := n.recentCounts()
-	others := s.results.Minus(own)
-	limit := max(1, int(p.ejection.MaxFraction*float64(s.active+s.ejected)))
-	soft := reason == EjectedConsecutive || reason == EjectedRate
-	if s.active <= 1 || s.ejected >= limit || soft && !n.recentCounts().WorseThan(others, int(n.failureStreak.Load()), n.ejectionCount) {
+	own := stats.recentCounts()
+	others := totals.results.Minus(own)
+	limit := max(1, int(p.ejection.MaxFraction*float64(totals.active+totals.ejected)))
+	mustBeOutlier := reason == EjectedConsecutive || reason == EjectedRate
+	if totals.active <= 1 || totals.ejected >= limit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejectionCount) {
 		return false
 	}
-	if now-n.restoredAt > p.ejectionDuration(n.ejectionCount) {
-		n.ejectionCount = 0
+	if now-stats.restoredAt > p.ejectionDuration(stats.ejectionCount) {
+		stats.ejectionCount = 0
 	}
-	n.ejectReason, n.ejectedUntil = reason, now+p.ejectionDuration(n.ejectionCount)
-	n.ejectionCount++
-	n.ejected.Store(true)
-	p.emit(Event{Kind: EndpointEjected, Service: p.service, Instance: n.id, Reason: string(reason)})
-	s.active, s.ejected, s.results = s.active-1, s.ejected+1, others
+	stats.ejectReason, stats.ejectedUntil = reason, now+p.ejectionDuration(stats.ejectionCount)
+	stats.ejectionCount++
+	stats.ejected.Store(true)
+	p.emit(Event{Kind: EndpointEjected, Service: p.service, Instance: stats.id, Reason: string(reason)})
+	totals.active, totals.ejected, totals.results = totals.active-1, totals.ejected+1, others
 	p.ejections.Add(1)
 	return true
 }
 
 // ejectionDuration returns how long to avoid a failing endpoint. Each prior ejection doubles it.
-func (p *pool) ejectionDuration(priorEjections int) time.Duration {
+func (p *serviceBalancer) ejectionDuration(priorEjections int) time.Duration {
 	return outlier.EjectionTime(priorEjections, p.ejection.BaseDuration, p.ejection.MaxDuration)
 }
 
 // restoreExpiredLocked resumes using the endpoints whose ejection period has ended, and reports
 // whether there were any. now is the time elapsed since the resolver was opened.
-func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
-	for _, m := range p.members {
+func (p *serviceBalancer) restoreExpiredLocked(now time.Duration) (changed bool) {
+	for _, m := range p.endpoints {
 		if m.ejected.Load() && now >= m.ejectedUntil {
 			m.failureStreak.Store(int32(p.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
 			m.recent, m.restoredAt = outlier.Counts{}, now
@@ -172,14 +172,14 @@ func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
 	return changed
 }
 
-// ejectByRateLocked suspends the endpoints whose recent failure rate reaches Ejection.FailureRate,
-// and reports whether it suspended any. now is the time elapsed since the resolver was opened.
-func (p *pool) ejectByRateLocked(now time.Duration) (changed bool) {
+// ejectByRateLocked ejects the endpoints whose recent failure rate reaches Ejection.FailureRate, and
+// reports whether it ejected any. now is the time since Open.
+func (p *serviceBalancer) ejectByRateLocked(now time.Duration) (changed bool) {
 	if p.ejection.Disabled {
 		return false
 	}
 	s := p.summarizeLocked()
-	for _, m := range p.members {
+	for _, m := range p.endpoints {
 		r := m.recent
 		if r.Total() >= float64(p.ejection.MinRequests) && r.FailureRate() >= p.ejection.FailureRate && p.tryEjectLocked(m.endpointStats, EjectedRate, now, &s) {
 			changed = true
@@ -196,13 +196,13 @@ type EjectedEndpoint struct {
 	Remaining time.Duration
 }
 
-// ejected returns the endpoints that are being avoided because their requests failed, sorted by ID.
-func (p *pool) ejected() []EjectedEndpoint {
+// ejectedEndpoints returns the endpoints that this client has ejected, sorted by ID.
+func (p *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.clock()
 	var out []EjectedEndpoint
-	for _, m := range p.members {
+	for _, m := range p.endpoints {
 		if m.ejected.Load() {
 			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejectedUntil-now)})
 		}

@@ -8,14 +8,14 @@ import (
 func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
 	for _, rate := range []int{1, 4, 10, 200} {
 		r, random := newFixture("", fourEndpoints()...), rand.New(rand.NewPCG(1, 2))
-		p := r.pool()
+		p := r.balancer()
 		for range 20_000 / rate {
 			for range rate {
 				outcome := Good
 				if random.IntN(4) == 0 {
 					outcome = Failed
 				}
-				p.recordOutcome(p.members[random.IntN(4)].endpointStats, outcome)
+				p.recordOutcome(p.endpoints[random.IntN(4)].endpointStats, outcome)
 			}
 			r.tick()
 		}

@@ -26,7 +26,7 @@ func fourEndpoints() []view.Endpoint {
 
 func (r *fixture) ejectedIDs() string {
 	out := ""
-	for _, e := range r.pool().ejected() {
+	for _, e := range r.balancer().ejectedEndpoints() {
 		out += e.ID
 	}
 	return out
@@ -38,7 +38,7 @@ func TestEjection_ConsecutiveFailures(t *testing.T) {
 	if got["a"] != 5 || r.ejectedIDs() != "a" {
 		t.Errorf("picked %v and ejected %q, want a ejected after 5 picks", got, r.ejectedIDs())
 	}
-	if e := r.pool().ejected(); e[0].Reason != EjectedConsecutive || e[0].Remaining != 5*time.Second {
+	if e := r.balancer().ejectedEndpoints(); e[0].Reason != EjectedConsecutive || e[0].Remaining != 5*time.Second {
 		t.Errorf("ejected %+v, want 5s for consecutive failures", e)
 	}
 }
@@ -72,7 +72,7 @@ func TestEjection_HighFailureRate(t *testing.T) {
 		})
 		r.tick()
 	}
-	if e := r.pool().ejected(); len(e) != 1 || e[0].ID != "a" {
+	if e := r.balancer().ejectedEndpoints(); len(e) != 1 || e[0].ID != "a" {
 		t.Errorf("ejected %+v, want only a", e)
 	}
 }
@@ -83,7 +83,7 @@ func TestEjection_IgnoresServiceWideFailures(t *testing.T) {
 		r.picks(t, 100, failing(Failed, "a", "b", "c", "d"))
 		r.tick()
 	}
-	if n := r.pool().ejections.Load(); n > 1 { // one endpoint may fail five times before any other fails
+	if n := r.balancer().ejections.Load(); n > 1 { // one endpoint may fail five times before any other fails
 		t.Errorf("%d ejections, want at most 1", n)
 	}
 }
@@ -96,8 +96,8 @@ func TestEjection_TwoRefusedConnections(t *testing.T) {
 		}
 		return Failed
 	})
-	if got["a"] != 2 || r.pool().ejected()[0].Reason != EjectedRefused {
-		t.Errorf("picked %v and ejected %+v, want a ejected after 2 picks", got, r.pool().ejected())
+	if got["a"] != 2 || r.balancer().ejectedEndpoints()[0].Reason != EjectedRefused {
+		t.Errorf("picked %v and ejected %+v, want a ejected after 2 picks", got, r.balancer().ejectedEndpoints())
 	}
 }
 
@@ -107,7 +107,7 @@ func TestEjection_StaleAddressIsNotReportedAsFailure(t *testing.T) {
 	if got["a"] != 1 || r.ejectedIDs() != "a" {
 		t.Errorf("picked %v and ejected %q, want a ejected after 1 pick", got, r.ejectedIDs())
 	}
-	for _, row := range r.pool().tick(r.now) {
+	for _, row := range r.balancer().tick(r.now) {
 		if row.GetInstance() == "a" || row.GetFailed() != 0 {
 			t.Errorf("reported %v", row)
 		}
@@ -119,7 +119,7 @@ func TestEjection_RespectsMaxFraction(t *testing.T) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			r := newFixture("", manyEndpoints(n)...)
 			r.picks(t, 400*n, func(string) Outcome { return Refused })
-			if got := len(r.pool().ejected()); got != want {
+			if got := len(r.balancer().ejectedEndpoints()); got != want {
 				t.Errorf("%d of %d ejected, want %d", got, n, want)
 			}
 		})
@@ -131,7 +131,7 @@ func TestEjection_DurationDoublesAndResets(t *testing.T) {
 	ejected := func() (duration time.Duration) {
 		t.Helper()
 		r.picks(t, 200, failing(Refused, "a"))
-		e := r.pool().ejected()
+		e := r.balancer().ejectedEndpoints()
 		if len(e) != 1 {
 			t.Fatalf("ejected %+v, want one endpoint", e)
 		}
@@ -206,7 +206,7 @@ func TestEjection_FailsOpenWhenAllAreEjected(t *testing.T) {
 
 func TestEjection_Disabled(t *testing.T) {
 	r := newFixture("", fourEndpoints()...)
-	r.pool().ejection.Disabled = true
+	r.balancer().ejection.Disabled = true
 	r.picks(t, 400, failing(Refused, "a"))
 	for range 10 {
 		r.tick()

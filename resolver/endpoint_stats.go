@@ -24,7 +24,7 @@ type endpointStats struct {
 	timing              outcome.Recorder
 	id                  string // instance ID; empty for a fallback address
 
-	// Guarded by the pool's lock.
+	// Guarded by the serviceBalancer's lock.
 
 	recent        outlier.Counts // successes and failures; older ones count for less
 	ejectedUntil  time.Duration  // measured from Open
@@ -40,8 +40,8 @@ func (n *endpointStats) recentCounts() outlier.Counts {
 	return n.recent.Plus(outlier.Counts{OK: float64(n.ok.Load()), Failed: float64(n.failed.Load())})
 }
 
-// flush returns the request counts since the previous flush, or nil if there were no requests. It
-// adds them to n.recent and resets them.
+// flush returns and resets the endpoint's request counts. It returns nil if there were no requests.
+// It also updates the recent counts on which ejection is based.
 func (n *endpointStats) flush() *pb.InstanceOutcomes {
 	n.recent = n.recent.Decayed()
 	if n.ok.Load() == 0 && n.failed.Load() == 0 {

@@ -25,8 +25,7 @@ var ErrConfig = errors.New("invalid configuration")
 // PickError records why no endpoint of a service could be picked.
 type PickError struct {
 	Service string
-	// Err is one of ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch and
-	// ErrRetryBudget.
+	// Err is ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch or ErrRetryBudget.
 	Err error
 }
 
@@ -39,12 +38,12 @@ func (e *PickError) Unwrap() error { return e.Err }
 
 // pickErrors holds a service's preallocated errors, so that failed picks do not allocate.
 type pickErrors struct {
-	noView, noEndpoint, noMatch, budget *PickError
+	noView, noEndpoint, noMatch, retryBudget *PickError
 }
 
 func newPickErrors(service string) pickErrors {
 	return pickErrors{
 		noView: &PickError{service, ErrNoView}, noEndpoint: &PickError{service, ErrNoEndpoint},
-		noMatch: &PickError{service, ErrNoMatch}, budget: &PickError{service, ErrRetryBudget},
+		noMatch: &PickError{service, ErrNoMatch}, retryBudget: &PickError{service, ErrRetryBudget},
 	}
 }

@@ -64,7 +64,7 @@ func (r *Resolver) runObserver(ctx context.Context) {
 	for {
 		select {
 		case e := <-r.events:
-			r.views.Panics.Catch("calling the observer", func() { r.cfg.Observer(e) })
+			r.viewClient.Panics.Catch("calling the observer", func() { r.cfg.Observer(e) })
 		case <-ctx.Done():
 			return
 		}

@@ -22,8 +22,8 @@ const (
 	Failed
 	// Refused means that the connection was refused.
 	Refused
-	// Stale means that the address now belongs to a different instance, and not just a restart of the
-	// picked one. The client stops using the endpoint for a while, but reports no failure.
+	// Stale means that an unrelated instance has taken over the endpoint's address. The client ejects
+	// the endpoint, but does not report a failure to the control plane.
 	Stale
 )
 
@@ -35,39 +35,39 @@ func (o Outcome) String() string {
 // called. A Pick must not be copied or used concurrently. Its accessors return zero values after Done
 // and on the zero Pick.
 type Pick struct {
-	m *member
-	p *pool
+	endpoint *lbEndpoint
+	balancer *serviceBalancer
 }
 
 // Endpoint returns the picked endpoint. If it is from Config.Fallback, only Address is meaningful.
 func (p *Pick) Endpoint() view.Endpoint {
-	if p.m == nil {
+	if p.endpoint == nil {
 		return view.Endpoint{}
 	}
-	return *p.m.Endpoint
+	return *p.endpoint.Endpoint
 }
 
 // ID returns the picked instance's ID, or "" if the address came from Config.Fallback.
 func (p *Pick) ID() string {
-	if p.m == nil {
+	if p.endpoint == nil {
 		return ""
 	}
-	return p.m.ID
+	return p.endpoint.ID
 }
 
-// Matches reports whether id, the value of a Fairlead-Instance response header, names the picked
-// instance or a restart of it. If not, report [Stale]. An empty id or a fallback address always
-// matches.
+// Matches reports whether a response came from the picked instance or a restart of it. id is the
+// value of its Fairlead-Instance header. On a mismatch, the caller should pass [Stale] to Done. An
+// empty id or a fallback address always matches.
 func (p *Pick) Matches(id string) bool {
 	return id == "" || p.ID() == "" || naming.SameSlot(id, p.ID())
 }
 
 // Address returns the endpoint's address, which is host:port or a URL.
 func (p *Pick) Address() string {
-	if p.m == nil {
+	if p.endpoint == nil {
 		return ""
 	}
-	return p.m.Address
+	return p.endpoint.Address
 }
 
 // Done records the request's outcome. Calls after the first do nothing.
@@ -86,16 +86,16 @@ type Measurement struct {
 
 // DoneWith is like Done, and also reports the attempt's size and timing.
 func (p *Pick) DoneWith(o Outcome, measured Measurement) {
-	m := p.m
+	m := p.endpoint
 	if m == nil {
 		return
 	}
-	p.m = nil
+	p.endpoint = nil
 	m.inflight.Add(-1)
 	if measured.Bytes > 0 {
 		m.bytes.Add(measured.Bytes)
 	}
-	p.p.recordOutcome(m.endpointStats, o)
+	p.balancer.recordOutcome(m.endpointStats, o)
 	if o != Good {
 		measured.Latency = 0
 	}
@@ -126,8 +126,8 @@ func Exclude(id string) Option { return Option{optExclude, id} }
 
 // Exclude returns an option that skips this endpoint in another pick. It must be called before Done.
 func (p *Pick) Exclude() Option {
-	if p.m != nil && p.m.ID == "" { // fallback addresses have no ID
-		return Option{optExcludeAddress, p.m.Address}
+	if p.endpoint != nil && p.endpoint.ID == "" { // fallback addresses have no ID
+		return Option{optExcludeAddress, p.endpoint.Address}
 	}
 	return Exclude(p.ID())
 }
@@ -157,16 +157,16 @@ func Verified(e view.Endpoint) bool {
 	return !e.HealthUnknown && (e.Verdict == view.Eligible || e.Verdict == view.Degraded)
 }
 
-// filter matches endpoints against pick options.
-type filter struct {
-	options  []Option
-	verified bool // match only endpoints whose health is confirmed
-	explicit bool // an instance, revision or tag was requested, so the traffic split is ignored
-	tagged   []string
-	byTag    bool // match only the revisions in tagged
+// pickFilter matches endpoints against pick options.
+type pickFilter struct {
+	options            []Option
+	verified           bool // match only endpoints whose health is confirmed
+	ignoreTrafficSplit bool // set if an instance, revision or tag was requested
+	taggedRevisions    []string
+	byTag              bool // match only taggedRevisions
 }
 
-func (f *filter) matches(m *member) bool {
+func (f *pickFilter) matches(m *lbEndpoint) bool {
 	for i := range f.options {
 		switch o := &f.options[i]; {
 		case o.kind == optExclude && m.ID == o.value, o.kind == optExcludeAddress && m.Address == o.value,
@@ -174,7 +174,7 @@ func (f *filter) matches(m *member) bool {
 			return false
 		}
 	}
-	if f.byTag && !slices.Contains(f.tagged, m.Revision) {
+	if f.byTag && !slices.Contains(f.taggedRevisions, m.Revision) {
 		return false
 	}
 	return !f.verified || Verified(*m.Endpoint)
@@ -186,18 +186,18 @@ func (f *filter) matches(m *member) bool {
 // Pick never waits for the control plane. It does not lock or allocate, except that a service's first
 // pick after Open may have to decode the persisted view.
 func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
-	p := (*r.pools.Load())[service]
+	p := (*r.balancers.Load())[service]
 	if p == nil {
 		return Pick{}, &PickError{service, ErrNotSubscribed}
 	}
 	t := p.table.Load()
 	if t == nil {
 		if t = p.loadTable(); t == nil {
-			p.calls.unroutable.Add(1)
+			p.requests.unroutable.Add(1)
 			return Pick{}, p.errs.noView
 		}
 	}
-	var m *member
+	var m *lbEndpoint
 	if len(options) == 0 {
 		m = t.pick()
 	} else {
@@ -207,7 +207,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 		}
 	}
 	if m == nil {
-		p.calls.unroutable.Add(1)
+		p.requests.unroutable.Add(1)
 		return Pick{}, p.errs.noEndpoint
 	}
 	m.inflight.Add(1)
@@ -215,20 +215,20 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 }
 
 // pickWithOptions chooses an endpoint from t that satisfies options.
-func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError) {
-	if len(t.members) == 0 {
-		p.calls.unroutable.Add(1)
+func (p *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbEndpoint, *PickError) {
+	if len(t.endpoints) == 0 {
+		p.requests.unroutable.Add(1)
 		return nil, p.errs.noEndpoint
 	}
-	f := filter{options: options}
+	f := pickFilter{options: options}
 	required, retry := false, false
-	var requested *member
+	var requested *lbEndpoint
 	for i := range options {
 		switch options[i].kind {
 		case optInstance:
-			requested, f.explicit = t.find(options[i].value), true
+			requested, f.ignoreTrafficSplit = t.find(options[i].value), true
 		case optRevision:
-			f.explicit = true
+			f.ignoreTrafficSplit = true
 		case optRequireVerified:
 			required, f.verified = true, true
 		case optPreferVerified:
@@ -236,9 +236,9 @@ func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError)
 		case optTag: // multiple tags must all match
 			named := t.view.TaggedRevisions(options[i].value)
 			if f.byTag {
-				named = intersect(f.tagged, named)
+				named = intersect(f.taggedRevisions, named)
 			}
-			f.tagged, f.byTag, f.explicit = named, true, true
+			f.taggedRevisions, f.byTag, f.ignoreTrafficSplit = named, true, true
 		case optRetry:
 			retry = true
 		}
@@ -252,7 +252,7 @@ func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError)
 		return nil, p.errs.noMatch
 	}
 	if retry && !p.budget.tryAcquire() {
-		return nil, p.errs.budget
+		return nil, p.errs.retryBudget
 	}
 	return m, nil
 }
@@ -262,24 +262,23 @@ func intersect(a, b []string) []string {
 }
 
 // find returns the endpoint with the given instance ID, or nil if the table does not have it.
-func (t *table) find(id string) *member {
-	at := sort.Search(len(t.members), func(i int) bool { return t.members[i].ID >= id })
-	if at == len(t.members) || t.members[at].ID != id {
+func (t *pickTable) find(id string) *lbEndpoint {
+	at := sort.Search(len(t.endpoints), func(i int) bool { return t.endpoints[i].ID >= id })
+	if at == len(t.endpoints) || t.endpoints[at].ID != id {
 		return nil
 	}
-	return t.members[at]
+	return t.endpoints[at]
 }
 
-// pickFiltered returns an endpoint that matches f, or nil. If the caller asked for a specific
-// instance, it is passed as requested and tried first.
-func (t *table) pickFiltered(f *filter, requested *member) *member {
-	if requested != nil && f.matches(requested) {
-		return requested
+// pickFiltered returns an endpoint that matches f, or nil. It tries preferred first, if not nil.
+func (t *pickTable) pickFiltered(f *pickFilter, preferred *lbEndpoint) *lbEndpoint {
+	if preferred != nil && f.matches(preferred) {
+		return preferred
 	}
 	for range maxSamples {
 		if m := t.pick(); m != nil && f.matches(m) {
 			return m
 		}
 	}
-	return t.search(f)
+	return t.pickByScan(f)
 }

@@ -22,13 +22,13 @@ func newFixture(zone string, endpoints ...view.Endpoint) *fixture {
 	cfg := Config{Zone: zone}
 	cfg.Ejection.setDefaults()
 	cfg.Retry.setDefaults()
-	p := newPool("a", &cfg, &r.calls, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
-	r.pools.Store(&map[string]*pool{"a": p})
+	p := newServiceBalancer("a", &cfg, &r.requests, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
+	r.balancers.Store(&map[string]*serviceBalancer{"a": p})
 	r.set(endpoints...)
 	return r
 }
 
-func (r *fixture) pool() *pool { return (*r.pools.Load())["a"] }
+func (r *fixture) balancer() *serviceBalancer { return (*r.balancers.Load())["a"] }
 
 func (r *fixture) set(endpoints ...view.Endpoint) { r.publish(view.Service{Endpoints: endpoints}) }
 
@@ -40,16 +40,16 @@ func (r *fixture) publish(v view.Service) {
 		}
 		return 1
 	})
-	r.pool().setView(&v)
+	r.balancer().setView(&v)
 }
 
 // tick advances the clock by one second and does the work of runTicker.
 func (r *fixture) tick() {
 	r.now += time.Second
-	r.pool().tick(r.now)
+	r.balancer().tick(r.now)
 }
 
-func (r *fixture) rebuildTable() { r.pool().rebuild() }
+func (r *fixture) rebuildTable() { r.balancer().rebuildIfDirty() }
 
 // picks completes n picks with the given outcomes and returns the count per instance.
 func (r *fixture) picks(t testing.TB, n int, outcome func(id string) Outcome, options ...Option) map[string]int {
@@ -161,7 +161,7 @@ func TestPick_PrefersLessLoadedEndpoint(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, m := range r.pool().members {
+	for _, m := range r.balancer().endpoints {
 		if n := m.inflight.Load(); n < 95 || n > 105 {
 			t.Errorf("%s has %d in flight", m.ID, n)
 		}
@@ -177,12 +177,12 @@ func TestEndpointStats_SurviveViewChange(t *testing.T) {
 	r.set(eligible("b", "", 1000), eligible("c", "", 1000)) // a is removed with a request in flight
 	r.tick()
 	r.set(eligible("a", "", 500), eligible("b", "", 1000))
-	if n := r.pool().members[0].inflight.Load(); n != 1 {
+	if n := r.balancer().endpoints[0].inflight.Load(); n != 1 {
 		t.Errorf("%d requests in flight at a", n)
 	}
 	pending.Done(Good)
 	pending.Done(Failed) // a second Done is ignored
-	rows := r.pool().tick(0)
+	rows := r.balancer().tick(0)
 	if len(rows) != 1 || rows[0].GetInstance() != "a" || rows[0].GetOk() != 1 || rows[0].GetFailed() != 0 {
 		t.Errorf("reported %v", rows)
 	}
@@ -196,14 +196,14 @@ func TestEndpointStats_ReportedAfterRemovalThenDropped(t *testing.T) {
 	}
 	r.set(eligible("b", "", 1000))
 	r.tick()
-	if len(r.pool().removed) != 1 {
+	if len(r.balancer().removedStats) != 1 {
 		t.Fatal("the stats were dropped with a request in flight")
 	}
 	pending.Done(Failed)
-	if rows := r.pool().tick(0); len(rows) != 1 || rows[0].GetFailed() != 1 {
+	if rows := r.balancer().tick(0); len(rows) != 1 || rows[0].GetFailed() != 1 {
 		t.Errorf("reported %v", rows)
 	}
-	if r.tick(); len(r.pool().removed) != 0 {
+	if r.tick(); len(r.balancer().removedStats) != 0 {
 		t.Error("the stats of the removed endpoint were not dropped")
 	}
 }
@@ -243,7 +243,7 @@ func TestPick_CountsNoEndpointAsUnroutable(t *testing.T) {
 	for name, options := range map[string][]Option{"plain": nil, "with options": {PreferVerified()}} {
 		r := newFixture("")
 		_, err := r.Pick("a", options...)
-		if _, _, n := r.calls.totals(); !errors.Is(err, ErrNoEndpoint) || n != 1 {
+		if _, _, n := r.requests.totals(); !errors.Is(err, ErrNoEndpoint) || n != 1 {
 			t.Errorf("%s: error %v and %d unroutable calls, want ErrNoEndpoint and 1", name, err, n)
 		}
 	}
@@ -278,7 +278,7 @@ func manyEndpoints(n int) (out []view.Endpoint) {
 }
 
 func TestPick_Matches(t *testing.T) {
-	p, fallback := Pick{m: &member{Endpoint: &view.Endpoint{ID: "01JAAAAAAAAAAAAA0123456789"}}}, Pick{}
+	p, fallback := Pick{endpoint: &lbEndpoint{Endpoint: &view.Endpoint{ID: "01JAAAAAAAAAAAAA0123456789"}}}, Pick{}
 	for id, want := range map[string]bool{
 		"": true, p.ID(): true, "01JBBBBBBBBBBBBB0123456789": true, "01JBBBBBBBBBBBBB9876543210": false,
 	} {

@@ -11,14 +11,14 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// report sends queued request outcomes to the control plane over conn until ctx is done.
-func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
+// reportOutcomes sends queued request outcomes to the control plane over conn until ctx is done.
+func (r *Resolver) reportOutcomes(ctx context.Context, conn grpc.ClientConnInterface) {
 	client := pb.NewEvidenceServiceClient(conn)
 	var stream pb.EvidenceService_ReportOutcomesClient
 	for number := uint64(1); ; {
 		var b *pb.ReportOutcomesRequest
 		select {
-		case b = <-r.batches:
+		case b = <-r.outcomeBatches:
 		case <-ctx.Done():
 			return
 		}
@@ -51,21 +51,21 @@ func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClie
 			err = reason
 		}
 	}
-	r.views.Warn("cannot report request results to the control plane: " + err.Error())
+	r.viewClient.Warn("cannot report request results to the control plane: " + err.Error())
 }
 
-// countDropped counts per-endpoint request summaries that could not be sent to the control plane.
-func (r *Resolver) countDropped(rows int) {
-	r.dropped.Add(uint64(rows))
-	r.emit(Event{Kind: OutcomesDropped, Count: rows})
+// countDropped records that n per-endpoint request summaries could not be sent to the control plane.
+func (r *Resolver) countDropped(n int) {
+	r.dropped.Add(uint64(n))
+	r.emit(Event{Kind: OutcomesDropped, Count: n})
 }
 
-// callCount counts the application's requests since Open. Completed requests are added once a second,
-// and unroutable ones, for which there was no endpoint, immediately.
-type callCount struct{ good, failed, unroutable atomic.Uint64 }
+// requestCounters counts the application's requests since Open. good and failed are updated once a
+// second. unroutable counts the requests that found no endpoint, and is always current.
+type requestCounters struct{ good, failed, unroutable atomic.Uint64 }
 
 // totals returns the request counts since Open. Unroutable requests found no endpoint.
-func (c *callCount) totals() (all, failed, unroutable uint64) {
+func (c *requestCounters) totals() (total, failed, unroutable uint64) {
 	failed, unroutable = c.failed.Load(), c.unroutable.Load()
 	return c.good.Load() + failed + unroutable, failed, unroutable
 }

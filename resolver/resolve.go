@@ -16,40 +16,40 @@ type Resolution struct {
 	Fallback []string
 	// Source is where View came from: SourceDisk or SourceStream. It is empty if View is nil.
 	Source string
-	// Connected reports whether the control plane is connected. Age is the time since its last message
-	// or, before the first, since the newest view was persisted.
+	// Connected reports whether the control plane is connected. Age is the time since its last message.
+	// Until a message arrives, Age is measured from the last write to the disk cache.
 	Connected bool
 	Age       time.Duration
 	// DegradedZones lists the zones in which health is ignored because too few endpoints are healthy.
 	DegradedZones []string
-	// NackReason explains why View differs from the view that the server sent. It is empty if they
-	// match.
+	// NackReason explains why the client did not apply the server's latest view as sent. It is normally
+	// empty.
 	NackReason string
 	// RejectReason is set if the server rejected the subscription. LimitExceeded means that the cause
 	// was a capacity limit, in which case the subscription is retried automatically.
 	RejectReason  string
 	LimitExceeded bool
-	// Ejected lists the endpoints that this client avoids because their requests failed, by ID.
+	// Ejected lists the endpoints that this client avoids because their requests failed, sorted by ID.
 	Ejected []EjectedEndpoint
 }
 
 // Resolve returns the cached state of a service without waiting for the control plane. Any error is a
 // [*PickError] that wraps [ErrNotSubscribed] or [ErrNoView].
 func (r *Resolver) Resolve(service string) (Resolution, error) {
-	p := (*r.pools.Load())[service]
+	p := (*r.balancers.Load())[service]
 	if p == nil {
 		return Resolution{}, &PickError{service, ErrNotSubscribed}
 	}
-	out := Resolution{Ejected: p.ejected()}
+	out := Resolution{Ejected: p.ejectedEndpoints()}
 	var status viewclient.ViewStatus
-	status, out.Age, out.Connected = r.views.ServiceStatus(service)
+	status, out.Age, out.Connected = r.viewClient.ServiceStatus(service)
 	out.RejectReason, out.LimitExceeded = status.RejectReason, status.LimitExceeded
-	t := p.current()
+	t := p.currentTable()
 	switch {
 	case t == nil:
 		return Resolution{}, p.errs.noView
 	case t.fallback:
-		for _, m := range t.members {
+		for _, m := range t.endpoints {
 			out.Fallback = append(out.Fallback, m.Address)
 		}
 	default:
@@ -93,7 +93,7 @@ const (
 	SourceStream = cachefile.SourceStream
 )
 
-// ViewStatus describes the resolver's cached copy of one service's view (its endpoint list).
+// ViewStatus describes the resolver's cached copy of one service's view.
 type ViewStatus struct {
 	Service string
 	// Version is the version received from the server, and PersistedVersion the one on disk. Each is
@@ -124,27 +124,27 @@ type ServiceStatus struct {
 
 // Status returns the resolver's current status.
 func (r *Resolver) Status() Status {
-	v := r.views.Status()
+	v := r.viewClient.Status()
 	s := Status{
 		Connected: v.Connected, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(), PersistError: v.PersistError, Warnings: v.Warnings,
-		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.views.Panics.Count(), LastPanic: r.views.Panics.Last(),
+		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.viewClient.Panics.Count(), LastPanic: r.viewClient.Panics.Last(),
 	}
 	if r.identity != nil {
 		s.Identity, s.IdentityExpiry = r.identity.ID(), r.identity.NotAfter()
 	}
-	pools := *r.pools.Load()
+	balancers := *r.balancers.Load()
 	for _, vs := range v.Views {
-		if p := pools[vs.Service]; p != nil {
+		if p := balancers[vs.Service]; p != nil {
 			s.Services = append(s.Services, p.status(ViewStatus(vs)))
 		}
 	}
 	return s
 }
 
-func (p *pool) status(v ViewStatus) ServiceStatus {
-	s := ServiceStatus{ViewStatus: v, Ejected: p.ejected(), Ejections: p.ejections.Load()}
-	if t := p.current(); t != nil {
-		s.Endpoints, s.Fallback = len(t.members), t.fallback
+func (p *serviceBalancer) status(v ViewStatus) ServiceStatus {
+	s := ServiceStatus{ViewStatus: v, Ejected: p.ejectedEndpoints(), Ejections: p.ejections.Load()}
+	if t := p.currentTable(); t != nil {
+		s.Endpoints, s.Fallback = len(t.endpoints), t.fallback
 		if !t.fallback {
 			s.DegradedZones = degradedZones(t.view)
 		}
@@ -152,15 +152,15 @@ func (p *pool) status(v ViewStatus) ServiceStatus {
 	return s
 }
 
-// Changed returns a channel that is closed at the next change to the control-plane connection or to
-// any service's view (its endpoint list). Changes to the counters and Age in [Status] do not count.
-func (r *Resolver) Changed() <-chan struct{} { return r.views.Changed() }
+// Changed returns a channel that is closed at the next change to any view or to the control-plane
+// connection.
+func (r *Resolver) Changed() <-chan struct{} { return r.viewClient.Changed() }
 
 // PersistedServices returns the services whose endpoints are cached on disk, including those that
 // only an earlier run subscribed to.
 func (r *Resolver) PersistedServices() []string {
 	var out []string
-	for _, v := range r.views.Status().Views {
+	for _, v := range r.viewClient.Status().Views {
 		if !v.PersistedVersion.IsZero() {
 			out = append(out, v.Service)
 		}
@@ -168,9 +168,9 @@ func (r *Resolver) PersistedServices() []string {
 	return out
 }
 
-// Watch calls f with the current view (endpoint list) of each subscribed service before it returns,
-// and then on each change until cancel is called. Calls are sequential and may repeat a view, which f
-// must not modify. A slow f misses intermediate views but does not delay [Resolver.Pick]. It does
-// delay the control plane, which waits for clients to acknowledge an instance's removal before it
-// stops the instance. The acknowledgement is sent only after f returns.
-func (r *Resolver) Watch(f func(*view.Service)) (cancel func()) { return r.views.OnChange(f) }
+// Watch calls f with each subscribed service's current view before it returns, and then with each new
+// view until cancel is called. Calls are sequential and may repeat a view. f must not modify it.
+//
+// A slow f misses intermediate views but does not delay [Resolver.Pick]. It does delay deploys: the
+// control plane waits for f to process an instance's removal before it stops the instance.
+func (r *Resolver) Watch(f func(*view.Service)) (cancel func()) { return r.viewClient.OnChange(f) }

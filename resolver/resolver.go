@@ -27,23 +27,23 @@ import (
 // unavailable. It is safe for concurrent use. Only Open, Await and Close wait for the network. Panics
 // in its background goroutines are recovered and reported in [Status].
 type Resolver struct {
-	cfg       Config
-	identity  *credential.Dir // nil with custom credentials
-	views     *viewclient.Client
-	startedAt time.Time
-	rebuild   chan struct{} // signaled when the load-balancing tables are out of date
-	batches   chan *pb.ReportOutcomesRequest
-	events    chan Event
-	cancel    context.CancelFunc
-	running   sync.WaitGroup
+	cfg            Config
+	identity       *credential.Dir // nil with custom credentials
+	viewClient     *viewclient.Client
+	startedAt      time.Time
+	rebuild        chan struct{} // signaled when the load-balancing tables are out of date
+	outcomeBatches chan *pb.ReportOutcomesRequest
+	events         chan Event
+	cancel         context.CancelFunc
+	running        sync.WaitGroup
 
-	calls         callCount
-	dropped       atomic.Uint64 // outcome rows (one endpoint for one second) that were not sent
-	reported      atomic.Uint64 // outcome rows sent to the control plane
+	requests      requestCounters
+	dropped       atomic.Uint64 // per-endpoint request summaries that could not be sent
+	reported      atomic.Uint64 // per-endpoint request summaries sent to the control plane
 	droppedEvents atomic.Uint64
 
-	mu    sync.Mutex                       // serializes updates to pools
-	pools atomic.Pointer[map[string]*pool] // keyed by service; copy-on-write
+	mu        sync.Mutex                                  // serializes updates to balancers
+	balancers atomic.Pointer[map[string]*serviceBalancer] // keyed by service; copy-on-write
 }
 
 const maxReconnectBackoff = 5 * time.Second
@@ -58,34 +58,34 @@ func Open(ctx context.Context, cfg Config) (*Resolver, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	views, creds, err := loadIdentity(&cfg)
+	clientConfig, certDir, err := loadIdentity(&cfg)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	return open(ctx, cfg, views, creds)
+	return open(ctx, cfg, clientConfig, certDir)
 }
 
-// open starts a resolver with a validated cfg. views has the client's name and dial options, and
-// creds is the certificate directory to keep renewed, or nil.
-func open(ctx context.Context, cfg Config, views viewclient.Config, creds *credential.Dir) (*Resolver, error) {
-	views.Library, views.Dir, views.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
-	views.Relays = viewclient.RelaysFirst
-	views.Log, views.MaxBackoff = cfg.Log, cmp.Or(views.MaxBackoff, maxReconnectBackoff)
+// open starts a resolver with a validated cfg. clientConfig supplies the client's name and dial
+// options. If certDir is not nil, the resolver keeps its certificate renewed.
+func open(ctx context.Context, cfg Config, clientConfig viewclient.Config, certDir *credential.Dir) (*Resolver, error) {
+	clientConfig.Library, clientConfig.Dir, clientConfig.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
+	clientConfig.Relays = viewclient.RelaysFirst
+	clientConfig.Log, clientConfig.MaxBackoff = cfg.Log, cmp.Or(clientConfig.MaxBackoff, maxReconnectBackoff)
 	r := &Resolver{
-		cfg: cfg, identity: creds, startedAt: time.Now(), rebuild: make(chan struct{}, 1),
-		batches: make(chan *pb.ReportOutcomesRequest, batchQueueSize), events: make(chan Event, eventQueueSize),
+		cfg: cfg, identity: certDir, startedAt: time.Now(), rebuild: make(chan struct{}, 1),
+		outcomeBatches: make(chan *pb.ReportOutcomesRequest, batchQueueSize), events: make(chan Event, eventQueueSize),
 	}
-	r.pools.Store(&map[string]*pool{})
-	views.Calls = r.calls.totals
-	views.OnConnect, views.OnEvent = r.report, r.onClientEvent
+	r.balancers.Store(&map[string]*serviceBalancer{})
+	clientConfig.RequestCounts = r.requests.totals
+	clientConfig.OnConnect, clientConfig.OnEvent = r.reportOutcomes, r.onClientEvent
 	var err error
-	if r.views, err = viewclient.Open(views); err != nil {
+	if r.viewClient, err = viewclient.Open(clientConfig); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
 	if err := r.subscribe(cfg.Services); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	r.start(views.Dial)
+	r.start(clientConfig.Dial)
 	r.awaitInitialViews(ctx)
 	return r, nil
 }
@@ -107,23 +107,23 @@ func libraryVersion() string {
 func (r *Resolver) start(dial []grpc.DialOption) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
-	panics := &r.views.Panics
-	r.views.Watch.Attach(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
+	panics := &r.viewClient.Panics
+	r.viewClient.Watch.Attach(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
 		panics.Catch("applying a view", func() { r.applyView(v) })
 	}})
-	r.running.Go(func() { panics.Catch("loading views", r.views.LoadAll) }) // picks load views on demand in the meantime
-	r.running.Go(func() { panics.Restart(ctx, "watching views", func() { _ = r.views.Run(ctx) }) })
-	r.running.Go(func() { panics.Restart(ctx, "calling the observer", func() { r.runObserver(ctx) }) })
-	r.running.Go(func() { panics.Restart(ctx, "collecting outcomes", func() { r.runTicker(ctx) }) })
+	r.running.Go(func() { panics.Catch("loading views", r.viewClient.PublishAllCached) }) // picks load views on demand in the meantime
+	r.running.Go(func() { panics.RunWithRestart(ctx, "watching views", func() { _ = r.viewClient.Run(ctx) }) })
+	r.running.Go(func() { panics.RunWithRestart(ctx, "calling the observer", func() { r.runObserver(ctx) }) })
+	r.running.Go(func() { panics.RunWithRestart(ctx, "collecting outcomes", func() { r.runTicker(ctx) }) })
 	if r.identity != nil {
 		r.running.Go(func() {
-			panics.Restart(ctx, "renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), r.warnRenewalFailed) })
+			panics.RunWithRestart(ctx, "renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), r.warnRenewalFailed) })
 		})
 	}
 }
 
 func (r *Resolver) warnRenewalFailed(err error) {
-	r.views.Warn("cannot renew the client certificate: " + err.Error())
+	r.viewClient.Warn("cannot renew the client certificate: " + err.Error())
 }
 
 // Close stops the resolver and waits for its cache to be written to disk. Pick keeps working from the
@@ -143,38 +143,38 @@ func (r *Resolver) Subscribe(services ...string) error {
 	if err := r.subscribe(services); err != nil {
 		return err
 	}
-	r.views.Load(services...)
+	r.viewClient.PublishCached(services...)
 	return nil
 }
 
 func (r *Resolver) subscribe(services []string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	next := maps.Clone(*r.pools.Load())
+	next := maps.Clone(*r.balancers.Load())
 	for _, s := range services {
 		if s == "" {
 			return errors.New("cannot subscribe to a service without a name")
 		}
 		if next[s] == nil {
-			next[s] = r.newPool(s)
+			next[s] = r.newBalancer(s)
 		}
 	}
 	if len(next) > MaxServices {
 		return fmt.Errorf("cannot subscribe to %d services: the limit is %d", len(next), MaxServices)
 	}
-	r.pools.Store(&next)
-	r.views.Subscribe(services...)
+	r.balancers.Store(&next)
+	r.viewClient.Subscribe(services...)
 	return nil
 }
 
-// newPool returns a service's load-balancing state, which reads the disk cache on first use.
-func (r *Resolver) newPool(service string) *pool {
-	p := newPool(service, &r.cfg, &r.calls, r.sinceOpen, r.requestRebuild, r.emit)
-	if !r.views.Has(service) {
+// newBalancer returns a balancer for the service, which reads the disk cache on first use.
+func (r *Resolver) newBalancer(service string) *serviceBalancer {
+	p := newServiceBalancer(service, &r.cfg, &r.requests, r.sinceOpen, r.requestRebuild, r.emit)
+	if !r.viewClient.Has(service) {
 		return p
 	}
 	p.load = func() {
-		r.views.Panics.Catch("loading "+service, func() { p.setInitialView(r.views.View(service)) })
+		r.viewClient.Panics.Catch("loading "+service, func() { p.setInitialView(r.viewClient.View(service)) })
 	}
 	if p.needsLoad.Store(true); p.table.Load() != nil { // a persisted view takes precedence over the fallback
 		p.loadTable()
@@ -186,19 +186,19 @@ func (r *Resolver) newPool(service string) *pool {
 func (r *Resolver) Unsubscribe(services ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	next := maps.Clone(*r.pools.Load())
+	next := maps.Clone(*r.balancers.Load())
 	for _, s := range services {
 		delete(next, s)
 	}
-	r.pools.Store(&next)
-	r.views.Unsubscribe(services...)
+	r.balancers.Store(&next)
+	r.viewClient.Unsubscribe(services...)
 }
 
 // Await waits until each service's endpoint list is known. If ctx is done first, the error wraps
 // ctx.Err(). Await keeps waiting even if the server rejects a subscription; see [Resolver.Status].
 func (r *Resolver) Await(ctx context.Context, services ...string) error {
 	for {
-		changed := r.views.Changed()
+		changed := r.viewClient.Changed()
 		missing := slices.DeleteFunc(slices.Clone(services), r.hasView)
 		if len(missing) == 0 {
 			return nil
@@ -212,11 +212,11 @@ func (r *Resolver) Await(ctx context.Context, services ...string) error {
 }
 
 func (r *Resolver) hasView(service string) bool {
-	p := (*r.pools.Load())[service]
+	p := (*r.balancers.Load())[service]
 	if p == nil {
 		return false
 	}
-	t := p.current()
+	t := p.currentTable()
 	return t != nil && !t.fallback
 }
 
@@ -227,8 +227,8 @@ func (r *Resolver) awaitInitialViews(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.InitialFetchTimeout)
 	defer cancel()
-	pools := *r.pools.Load()
-	missing := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.Has(s) })
+	balancers := *r.balancers.Load()
+	missing := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return balancers[s].table.Load() != nil || r.viewClient.Has(s) })
 	if err := r.Await(ctx, missing...); err != nil {
 		r.cfg.Log.Info("timed out waiting for the initial endpoint lists", "services", missing)
 	}

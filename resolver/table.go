@@ -9,69 +9,64 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// table is an immutable load-balancing table from which one service's endpoints are picked.
-//
-// Zone preference assumes that callers are spread evenly over the n zones that have endpoints. If W
-// is the total weight, a zone with at least W/n serves all of its own callers. A smaller zone serves
-// a proportional part, and the rest spills over to the other zones in proportion to their surplus.
-// This equalizes load per unit of weight with minimal cross-zone traffic.
-//
-// Ejected endpoints have no weight, and neither do degraded-confidence zones unless all zones are
-// degraded. There is no zone preference if the caller has no zone, its zone has no weight, or the
-// service sets AnyZone.
-type table struct {
+// pickTable is an immutable load-balancing table from which one service's endpoints are picked. It
+// prefers the caller's zone, and spills over to other zones if that zone has too little capacity.
+type pickTable struct {
 	view        *view.Service
 	fallback    bool // built from Config.Fallback
-	members     []*member
+	endpoints   []*lbEndpoint
 	local       aliasTable // the caller's zone, or all zones if there is no preference
 	spillover   aliasTable // zones with surplus weight
 	localChance uint32     // probability of using local, scaled to 2^32
 }
 
-// alwaysLocal is the value of table.localChance at which no request spills over to other zones.
+// alwaysLocal is the value of pickTable.localChance at which no request goes to another zone.
 const alwaysLocal = math.MaxUint32
 
-// newTable builds the load-balancing table over v's endpoints for a client in the given zone.
-func newTable(v *view.Service, members []*member, zone string) *table {
-	t := &table{view: v, members: members, localChance: alwaysLocal}
-	z := weighZones(v, usable(members))
+// newPickTable builds the load-balancing table over v's endpoints for a client in the given zone.
+func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
+	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal}
+	z := weighZones(v, withoutEjected(endpoints))
 	own, here := z.findZone(zone)
-	if zone == "" || v != nil && v.AnyZone || !here || !z.all[own].eligible {
-		t.local = newAliasTable(z.members, z.weight)
+	if zone == "" || v != nil && v.AnyZone || !here || !z.zones[own].eligible {
+		t.local = newAliasTable(z.endpoints, z.endpointWeight)
 		return t
 	}
-	t.local = newAliasTable(z.members, func(i int) float64 {
+	t.local = newAliasTable(z.endpoints, func(i int) float64 {
 		if z.zoneIndex[i] != own {
 			return 0
 		}
-		return z.weight(i)
+		return z.endpointWeight(i)
 	})
-	if share := z.total / float64(z.numEligible); z.all[own].weight < share {
-		t.localChance = uint32(z.all[own].weight / share * alwaysLocal)
-		t.spillover = newAliasTable(z.members, func(i int) float64 { return z.weight(i) * z.all[z.zoneIndex[i]].surplus(share) })
+	// Assume that callers are spread evenly over the zones. A zone with at least the mean weight serves
+	// all of its own callers. A smaller one serves a proportional part, and the rest goes to the other
+	// zones in proportion to their surplus. This equalizes load with minimal cross-zone traffic.
+	if share := z.total / float64(z.numEligible); z.zones[own].weight < share {
+		t.localChance = uint32(z.zones[own].weight / share * alwaysLocal)
+		t.spillover = newAliasTable(z.endpoints, func(i int) float64 { return z.endpointWeight(i) * z.zones[z.zoneIndex[i]].surplus(share) })
 	}
 	return t
 }
 
-// usable returns the endpoints that are not suspended for failing, or all of them if every one is.
-func usable(members []*member) []*member {
-	out := make([]*member, 0, len(members))
-	for _, m := range members {
+// withoutEjected filters out ejected endpoints, unless that would leave none.
+func withoutEjected(endpoints []*lbEndpoint) []*lbEndpoint {
+	out := make([]*lbEndpoint, 0, len(endpoints))
+	for _, m := range endpoints {
 		if !m.ejected.Load() {
 			out = append(out, m)
 		}
 	}
 	if len(out) == 0 {
-		return members
+		return endpoints
 	}
 	return out
 }
 
 // zoneWeights groups a service's endpoints by zone and sums their load-balancing weights.
 type zoneWeights struct {
-	members     []*member
-	zoneIndex   []int // for each member, an index into all
-	all         []zone
+	endpoints   []*lbEndpoint
+	zoneIndex   []int // for each endpoint, an index into zones
+	zones       []zone
 	numEligible int     // number of zones that receive traffic
 	total       float64 // combined weight of those zones
 }
@@ -83,58 +78,58 @@ type zone struct {
 }
 
 // weighZones sums the endpoints' weights by zone and decides which zones receive traffic.
-func weighZones(v *view.Service, members []*member) *zoneWeights {
-	z := &zoneWeights{members: members, zoneIndex: make([]int, len(members))}
+func weighZones(v *view.Service, endpoints []*lbEndpoint) *zoneWeights {
+	z := &zoneWeights{endpoints: endpoints, zoneIndex: make([]int, len(endpoints))}
 	at := 0
-	for i, m := range members {
+	for i, m := range endpoints {
 		if m.effectiveWeight == 0 {
 			continue
 		}
-		if at == len(z.all) || z.all[at].name != m.Zone {
-			at = z.index(m.Zone)
+		if at == len(z.zones) || z.zones[at].name != m.Zone {
+			at = z.findOrAddZone(m.Zone)
 		}
 		z.zoneIndex[i] = at
-		z.all[at].weight += float64(m.effectiveWeight)
+		z.zones[at].weight += float64(m.effectiveWeight)
 	}
-	for i := range z.all {
-		if z.all[i].eligible = !isDegradedZone(v, z.all[i].name); z.all[i].eligible {
+	for i := range z.zones {
+		if z.zones[i].eligible = !isDegradedZone(v, z.zones[i].name); z.zones[i].eligible {
 			z.numEligible++
 		}
 	}
-	for i := range z.all {
+	for i := range z.zones {
 		if z.numEligible == 0 {
-			z.all[i].eligible = true
+			z.zones[i].eligible = true
 		}
-		if z.all[i].eligible {
-			z.total += z.all[i].weight
+		if z.zones[i].eligible {
+			z.total += z.zones[i].weight
 		}
 	}
 	if z.numEligible == 0 {
-		z.numEligible = len(z.all)
+		z.numEligible = len(z.zones)
 	}
 	return z
 }
 
-func (z *zoneWeights) findZone(name string) (at int, found bool) {
-	at = slices.IndexFunc(z.all, func(x zone) bool { return x.name == name }) // there are few zones
-	return at, at >= 0
+func (z *zoneWeights) findZone(name string) (index int, found bool) {
+	index = slices.IndexFunc(z.zones, func(x zone) bool { return x.name == name }) // there are few zones
+	return index, index >= 0
 }
 
-// index returns the position of the named zone in z.all, adding it if necessary.
-func (z *zoneWeights) index(name string) int {
+// findOrAddZone returns the index of the named zone in z.zones, adding it if necessary.
+func (z *zoneWeights) findOrAddZone(name string) int {
 	if i, found := z.findZone(name); found {
 		return i
 	}
-	z.all = append(z.all, zone{name: name})
-	return len(z.all) - 1
+	z.zones = append(z.zones, zone{name: name})
+	return len(z.zones) - 1
 }
 
-// weight returns the load-balancing weight of z.members[i], or 0 if its zone receives no traffic.
-func (z *zoneWeights) weight(i int) float64 {
-	if z.members[i].effectiveWeight == 0 || !z.all[z.zoneIndex[i]].eligible {
+// endpointWeight returns the weight of z.endpoints[i], or 0 if its zone receives no traffic.
+func (z *zoneWeights) endpointWeight(i int) float64 {
+	if z.endpoints[i].effectiveWeight == 0 || !z.zones[z.zoneIndex[i]].eligible {
 		return 0
 	}
-	return float64(z.members[i].effectiveWeight)
+	return float64(z.endpoints[i].effectiveWeight)
 }
 
 // surplus returns the fraction of the zone's weight that exceeds the mean weight per zone.
@@ -153,9 +148,9 @@ func isDegradedZone(v *view.Service, zone string) bool {
 }
 
 // pick chooses an endpoint by zone, weight and load, or returns nil if none can receive traffic.
-func (t *table) pick() *member {
+func (t *pickTable) pick() *lbEndpoint {
 	d, random := &t.local, rand.Uint64()
-	if t.localChance != alwaysLocal && len(t.spillover.slots) > 0 {
+	if t.localChance != alwaysLocal && len(t.spillover.entries) > 0 {
 		if uint32(random) > t.localChance {
 			d = &t.spillover
 		}
@@ -164,17 +159,17 @@ func (t *table) pick() *member {
 	if m := d.pick(random); m != nil {
 		return m
 	}
-	return t.search(nil)
+	return t.pickByScan(nil)
 }
 
-// search scans all endpoints and picks one that matches f at random by weight, or returns nil. A nil
-// f matches any endpoint that has a share of the traffic. Ejected endpoints are a last resort.
-func (t *table) search(f *filter) *member {
-	var found, ejected *member
+// pickByScan checks every endpoint against f and returns a weighted random match, or nil. f may be
+// nil. Ejected endpoints are a last resort.
+func (t *pickTable) pickByScan(f *pickFilter) *lbEndpoint {
+	var found, ejected *lbEndpoint
 	var weight, ejectedWeight uint64
-	for _, m := range t.members {
+	for _, m := range t.endpoints {
 		w := uint64(m.effectiveWeight)
-		if f != nil && f.explicit {
+		if f != nil && f.ignoreTrafficSplit {
 			w = uint64(m.weight)
 		}
 		if w == 0 || f != nil && !f.matches(m) {

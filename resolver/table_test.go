@@ -13,19 +13,19 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// shares adds each member's probability, multiplied by scale, to into.
+// shares adds each endpoint's probability, multiplied by scale, to into.
 func (d *aliasTable) shares(scale float64, into map[string]float64) {
-	for _, s := range d.slots {
+	for _, s := range d.entries {
 		own := (float64(s.threshold) + 1) / (1 << 32)
-		into[s.member.ID] += scale * own / float64(len(d.slots))
-		into[d.slots[s.alias].member.ID] += scale * (1 - own) / float64(len(d.slots))
+		into[s.endpoint.ID] += scale * own / float64(len(d.entries))
+		into[d.entries[s.alias].endpoint.ID] += scale * (1 - own) / float64(len(d.entries))
 	}
 }
 
 // shares is like aliasTable.shares for a whole table with no requests in flight.
-func (t *table) shares(into map[string]float64, scale float64) {
+func (t *pickTable) shares(into map[string]float64, scale float64) {
 	stay := float64(t.localChance) / alwaysLocal
-	if len(t.spillover.slots) == 0 {
+	if len(t.spillover.entries) == 0 {
 		stay = 1
 	}
 	t.local.shares(scale*stay, into)
@@ -53,7 +53,7 @@ func TestTable_ZoneSharesHoldForAnyWeights(t *testing.T) {
 		for z := range n {
 			zone := fmt.Sprintf("z%d", z)
 			mine := map[string]float64{}
-			newFixture(zone, endpoints...).pool().table.Load().shares(mine, 1)
+			newFixture(zone, endpoints...).balancer().table.Load().shares(mine, 1)
 			stayed := 0.0
 			for _, e := range endpoints {
 				got[e.ID] += mine[e.ID] / float64(n)
@@ -95,13 +95,13 @@ func TestPick_ConcurrentWithViewChangesAndEjections(t *testing.T) {
 	for n := range 300 {
 		all := manyEndpoints(60)
 		r.set(all[n%30 : 30+n%30]...)
-		r.pool().tick(r.now)
-		r.pool().rebuild()
-		r.pool().ejected()
+		r.balancer().tick(r.now)
+		r.balancer().rebuildIfDirty()
+		r.balancer().ejectedEndpoints()
 	}
 	stop.Store(true)
 	picking.Wait()
-	for _, m := range r.pool().members {
+	for _, m := range r.balancer().endpoints {
 		if n := m.inflight.Load(); n != 0 {
 			t.Errorf("%s has %d in flight at the end", m.ID, n)
 		}

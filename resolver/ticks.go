@@ -13,8 +13,8 @@ import (
 const (
 	tickInterval = time.Second
 	// batchQueueSize limits unsent outcome batches. It is small because old outcomes have little value.
-	batchQueueSize = 3
-	maxBatchRows   = 20_000
+	batchQueueSize       = 3
+	maxEndpointsPerBatch = 20_000
 )
 
 func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
@@ -23,7 +23,7 @@ func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
 func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
 
 func (r *Resolver) applyView(v *view.Service) {
-	if p := (*r.pools.Load())[v.Name]; p != nil {
+	if p := (*r.balancers.Load())[v.Name]; p != nil {
 		p.setView(v)
 	}
 }
@@ -35,8 +35,8 @@ func (r *Resolver) runTicker(ctx context.Context) {
 	for {
 		select {
 		case <-r.rebuild:
-			for _, p := range *r.pools.Load() {
-				p.rebuild()
+			for _, p := range *r.balancers.Load() {
+				p.rebuildIfDirty()
 			}
 		case <-tick.C:
 			r.enqueueOutcomes(r.tick())
@@ -46,21 +46,21 @@ func (r *Resolver) runTicker(ctx context.Context) {
 	}
 }
 
-// tick runs each service's once-a-second upkeep, and returns that second's results per instance.
-func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
+// tick updates every service's ejections and retry budget, and returns the last second's outcomes.
+func (r *Resolver) tick() (outcomes []*pb.InstanceOutcomes) {
 	now := r.sinceOpen()
-	for _, p := range *r.pools.Load() {
-		rows = append(rows, p.tick(now)...)
+	for _, p := range *r.balancers.Load() {
+		outcomes = append(outcomes, p.tick(now)...)
 	}
-	return rows
+	return outcomes
 }
 
 // enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking. Those
 // that do not fit in the queue are dropped and counted.
-func (r *Resolver) enqueueOutcomes(rows []*pb.InstanceOutcomes) {
-	for batch := range slices.Chunk(rows, maxBatchRows) {
+func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes) {
+	for batch := range slices.Chunk(outcomes, maxEndpointsPerBatch) {
 		select {
-		case r.batches <- &pb.ReportOutcomesRequest{Rows: batch, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
+		case r.outcomeBatches <- &pb.ReportOutcomesRequest{Rows: batch, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
 		default:
 			r.countDropped(len(batch))
 		}

@@ -6,14 +6,13 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// weightPerPercent is the total endpoint weight that stands for 1% of a traffic split.
+// weightPerPercent scales traffic percentages to integer weights: 1% of traffic is this much weight.
 const weightPerPercent = 1 << 20
 
-// setEffectiveWeights sets each member's effectiveWeight from v's traffic split. Each percentage is
-// divided among the endpoints of its revisions, in proportion to their weights. Those at 0% can be
-// picked only by instance, revision or tag. Omitted revisions get traffic only if no other does.
-func setEffectiveWeights(v *view.Service, members []*member) {
-	totals := make([]int64, len(v.Shares)) // total member weight of each share
+// setEffectiveWeights scales the endpoints' weights so that traffic follows v's percentage split
+// between revisions. It stores the results in each endpoint's effectiveWeight.
+func setEffectiveWeights(v *view.Service, endpoints []*lbEndpoint) {
+	totals := make([]int64, len(v.Shares)) // total endpoint weight of each share
 	activeShares := 0
 	for i := range v.Shares {
 		if v.Shares[i].Percent > 0 {
@@ -21,14 +20,14 @@ func setEffectiveWeights(v *view.Service, members []*member) {
 		}
 	}
 	hasTraffic := false
-	for _, m := range members {
+	for _, m := range endpoints {
 		for i := range v.Shares {
 			if slices.Contains(v.Shares[i].Revisions, m.Revision) {
 				totals[i] += m.weight
 			}
 		}
 	}
-	for _, m := range members {
+	for _, m := range endpoints {
 		m.effectiveWeight = 0
 		for i := range v.Shares {
 			s := &v.Shares[i]
@@ -45,7 +44,8 @@ func setEffectiveWeights(v *view.Service, members []*member) {
 	if hasTraffic {
 		return
 	}
-	for _, m := range members {
+	// The split has no usable endpoint, so fall back to the revisions that it does not list.
+	for _, m := range endpoints {
 		if !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return slices.Contains(s.Revisions, m.Revision) }) {
 			m.effectiveWeight = m.weight
 		}

@@ -40,7 +40,7 @@ const (
 	Unknown    Verdict = "unknown" // there is no recent evidence, which is not a failure
 )
 
-// InRotation reports whether an endpoint with this health may get requests: all but Ineligible may.
+// InRotation reports whether the verdict allows requests, which every verdict but Ineligible does.
 func (v Verdict) InRotation() bool { return v != Ineligible }
 
 // RemovalReason is why an endpoint stopped receiving requests. With RemovedByHealth or
@@ -49,7 +49,7 @@ type RemovalReason int32
 
 const (
 	RemovedByHealth   RemovalReason = iota + 1 // it was judged unhealthy
-	RemovedBySource                            // whoever registered it reported it gone
+	RemovedBySource                            // its source no longer lists it
 	RemovedByPlan                              // it is stopping, or its revision is not routed
 	RemovedByOverride                          // an operator took it out of rotation
 )

@@ -16,7 +16,7 @@ type Service struct {
 	// If neither is set, clients distrust an empty Endpoints list and keep their previous endpoints.
 	Deleted bool `json:"deleted,omitempty"`
 	Empty   bool `json:"empty,omitempty"`
-	// Shed is set while an overloaded server delays changes that are not urgent.
+	// Shed is set while the server sheds load by delaying view updates that are not urgent.
 	Shed bool `json:"shed,omitempty"`
 	Attributes
 	Endpoints []Endpoint   `json:"endpoints,omitempty"` // sorted by ID
@@ -37,10 +37,10 @@ type Attributes struct {
 	Callers []string `json:"callers,omitempty"`
 	// AnyZone disables the clients' preference for their own zone.
 	AnyZone    bool       `json:"anyZone,omitempty"`
-	GuardFloor GuardFloor `json:"guardFloor,omitempty"`
-	Tags       []Tag      `json:"tags,omitempty"` // sorted by name
-	// Shares divide requests between revisions. A revision that is in no share receives requests only
-	// if none of the shares has a usable endpoint.
+	GuardFloor GuardFloor `json:"guardFloor,omitempty"` // minimum fraction of endpoints to keep using, even if unhealthy
+	Tags       []Tag      `json:"tags,omitempty"`       // sorted by name
+	// Shares is the traffic split between revisions. Unlisted revisions receive requests only if the
+	// split has no usable endpoint.
 	Shares []Share `json:"shares,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
@@ -71,14 +71,13 @@ type Share struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
 }
 
-// ZoneStatus reports whether a zone has enough healthy instances to stop sending requests to its
-// unhealthy ones. It covers one Group: a set of revisions that serve the same part of the traffic.
+// ZoneStatus is the state of the fraction guard for one request group in one zone.
 type ZoneStatus struct {
 	Group string `json:"group"`
-	Zone  string `json:"zone,omitempty"` // empty for the entry that combines all small zones
-	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
+	Zone  string `json:"zone,omitempty"` // empty for the combined entry of zones with few instances
+	// DegradedConfidence is set if health is ignored because too few endpoints are healthy.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
-	Counted            int       `json:"counted"`    // instances considered in the decision
+	Counted            int       `json:"counted"`    // instances that the fraction guard considered
 	InRotation         int       `json:"inRotation"` // how many of Counted are fit to serve
 	Unrecognized       RawFields `json:"unrecognized,omitempty"`
 }
@@ -134,8 +133,8 @@ func (s *Service) TaggedRevisions(name string) []string {
 	return nil
 }
 
-// HealthIgnored reports whether unhealthy endpoints in the zone still receive requests because too
-// few are healthy. group names the set of revisions to check, as in [ZoneStatus].
+// HealthIgnored reports whether the request group's unhealthy endpoints in the zone still receive
+// requests because too few are healthy.
 func (s *Service) HealthIgnored(group, zone string) bool {
 	pooled := false
 	for _, m := range s.Zones {

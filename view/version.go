@@ -53,9 +53,8 @@ func (e Epoch) Compare(other Epoch) Order {
 	}
 }
 
-// Version identifies one state of a service's endpoint list or of a route table. Incarnation is the
-// store's random ID, Epoch numbers the control-plane leader's term, and Counter orders the changes
-// within that term. A route table's Counter is the store sequence number it reflects.
+// Version identifies one state of a view or route table. Counter orders the changes within an epoch.
+// For a route table, Counter is the store sequence number that the table reflects.
 type Version struct {
 	Region      string `json:"region,omitempty"`
 	Incarnation string `json:"incarnation"`

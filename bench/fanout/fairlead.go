@@ -21,14 +21,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// epoch is the fixed control-plane leadership term under which the benchmark publishes.
+// epoch is constant because the benchmark never changes leader.
 var epoch = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 
 // publisher mimics how the control plane publishes endpoint changes. Urgent ones (failures) go out
 // almost immediately. The rest are deferred and sent once per second, or less often under load.
 type publisher struct {
-	s     *viewstream.Server
-	start time.Time
+	server *viewstream.Server
+	start  time.Time
 
 	urgent chan struct{} // signals a pending urgent change
 
@@ -37,20 +37,20 @@ type publisher struct {
 	publishMu sync.Mutex
 	counter   uint64 // version counter of the last published view
 	published map[string]*view.Service
-	deferred  slo.Deferred
+	deferred  slo.DeferredChanges
 
-	mu        sync.Mutex
-	target    map[string]*view.Service // latest view of each service, possibly unpublished
-	dirty     map[string]bool          // services changed since the last publication
-	pace      slo.Pacer
-	maxWindow time.Duration // longest delay imposed on non-urgent changes so far
-	changes   int           // endpoint changes in the current churn run
+	mu       sync.Mutex
+	latest   map[string]*view.Service // latest view of each service, possibly unpublished
+	dirty    map[string]bool          // services changed since the last publication
+	pace     slo.Pacer
+	maxDelay time.Duration // longest delay imposed on non-urgent changes so far
+	changes  int           // endpoint changes in the current churn run
 }
 
 // urgentBatchDelay is the minimum time between publications of failures, as in the control plane.
 const urgentBatchDelay = 50 * time.Millisecond
 
-func serveFairlead(l net.Listener, z clusterSize) viewServer {
+func serveFairlead(l net.Listener, size clusterSize) viewServer {
 	s := viewstream.New(viewstream.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
 		md, _ := metadata.FromIncomingContext(ctx)
 		if names := md.Get("name"); len(names) == 1 {
@@ -58,17 +58,17 @@ func serveFairlead(l net.Listener, z clusterSize) viewServer {
 		}
 		return "", "", fmt.Errorf("missing name in request metadata")
 	}})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	p := &publisher{
-		s: s, start: time.Now(), target: map[string]*view.Service{}, published: map[string]*view.Service{}, dirty: map[string]bool{}, urgent: make(chan struct{}, 1),
+		server: s, start: time.Now(), latest: map[string]*view.Service{}, published: map[string]*view.Service{}, dirty: map[string]bool{}, urgent: make(chan struct{}, 1),
 	}
-	for i := range z.services {
-		v := &view.Service{Name: serviceName(i), Zones: []view.ZoneStatus{{Group: serviceName(i) + "-00001", Zone: "a", Counted: z.endpoints, InRotation: z.endpoints}}}
-		for k := range z.endpoints {
+	for i := range size.services {
+		v := &view.Service{Name: serviceName(i), Zones: []view.ZoneStatus{{Group: serviceName(i) + "-00001", Zone: "a", Counted: size.endpoints, InRotation: size.endpoints}}}
+		for k := range size.endpoints {
 			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: endpointID(v.Name, k), Revision: v.Name + "-00001", Address: endpointAddress(k), Zone: "a", Weight: view.FullWeight, Verdict: view.Eligible})
 		}
-		viewdiff.Seal(v, nil)
-		p.target[v.Name], p.dirty[v.Name] = v, true
+		viewdiff.StoreDigest(v, nil)
+		p.latest[v.Name], p.dirty[v.Name] = v, true
 	}
 	p.publish(true)
 	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())))
@@ -87,18 +87,18 @@ func (p *publisher) publishLoop() {
 		case <-tick.C:
 			start := time.Now()
 			p.publish(true)
-			load := p.s.Acks.Load()
+			load := p.server.Acks.SampleLoad()
 			load.TickDuration = time.Since(start)
 			p.mu.Lock()
-			p.pace.Step(load)
+			p.pace.Adjust(load)
 			reason, shedding := p.pace.Shedding()
 			window := p.pace.Window()
-			p.maxWindow = max(p.maxWindow, window)
+			p.maxDelay = max(p.maxDelay, window)
 			p.mu.Unlock()
 			if !shedding {
 				window = 0
 			}
-			p.s.Acks.SetShedding(window, reason)
+			p.server.Acks.SetShedding(window, reason)
 		case <-p.urgent:
 			if flush == nil {
 				flush = time.After(urgentBatchDelay - min(urgentBatchDelay, time.Since(lastFlush)))
@@ -111,12 +111,29 @@ func (p *publisher) publishLoop() {
 	}
 }
 
-// publish sends endpoint failures to subscribers. On the once-a-second pass (isTick), it also sends
-// the less urgent changes that have waited long enough.
+// publish sends endpoint failures to subscribers. If isTick is set, it also sends the deferred
+// changes that are due.
 func (p *publisher) publish(isTick bool) {
 	p.publishMu.Lock()
 	defer p.publishMu.Unlock()
-	targets, now, due, shedding := p.takePending(isTick)
+
+	p.mu.Lock()
+	window := p.pace.Window()
+	_, shedding := p.pace.Shedding()
+	now := time.Since(p.start)
+	due := func(name string) bool { return isTick && p.deferred.Due(name, now, window) }
+	for _, name := range p.deferred.Services() {
+		if due(name) {
+			p.dirty[name] = true
+		}
+	}
+	targets := map[string]view.Service{}
+	for name := range p.dirty {
+		targets[name] = *p.latest[name]
+	}
+	clear(p.dirty)
+	p.mu.Unlock()
+
 	planned := func(string) bool { return false }
 	for name, next := range targets {
 		old := p.published[name]
@@ -131,7 +148,7 @@ func (p *publisher) publish(isTick bool) {
 					continue
 				}
 				urgent := *urgentDiff.View()
-				viewdiff.Seal(&urgent, old)
+				viewdiff.StoreDigest(&urgent, old)
 				if urgent.Sum != next.Sum {
 					p.deferred.Add(name, now)
 					urgent.Shed = shedding
@@ -144,64 +161,41 @@ func (p *publisher) publish(isTick bool) {
 		p.counter++
 		next.Epoch, next.Version = epoch, view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: p.counter}
 		p.published[name] = &next
-		p.s.Views.Publish(&next, kind)
+		p.server.Views.Publish(&next, kind)
 	}
 }
 
-// takePending returns the unpublished views by service name, and clears p.dirty. due reports whether
-// a service's non-urgent changes may be sent too; it is false unless this is the once-a-second pass
-// (isTick). now is the time since startup, and shedding reports overload.
-func (p *publisher) takePending(isTick bool) (targets map[string]view.Service, now time.Duration, due func(string) bool, shedding bool) {
+// toggleEndpoint fails endpoint i of the named service, or restores it if it had failed.
+func (p *publisher) toggleEndpoint(name string, i int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	window := p.pace.Window()
-	_, shedding = p.pace.Shedding()
-	now = time.Since(p.start)
-	due = func(name string) bool { return isTick && p.deferred.Due(name, now, window) }
-	for _, name := range p.deferred.Waiting() {
-		if due(name) {
-			p.dirty[name] = true
-		}
-	}
-	targets = map[string]view.Service{}
-	for name := range p.dirty {
-		targets[name] = *p.target[name]
-	}
-	clear(p.dirty)
-	return targets, now, due, shedding
-}
-
-// toggle fails endpoint i of the named service and returns true, or restores it if it had failed.
-func (p *publisher) toggle(name string, i int) (out bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	old := p.target[name]
+	old := p.latest[name]
 	next := *old
 	next.Endpoints = slices.Clone(old.Endpoints)
 	e := &next.Endpoints[i]
-	if out = e.InRotation(); out {
+	failing := e.InRotation()
+	if failing {
 		e.Weight, e.Verdict = 0, view.Ineligible
 	} else {
 		e.Weight, e.Verdict = view.FullWeight, view.Eligible
 	}
 	next.Zones = slices.Clone(old.Zones)
 	next.Zones[0].InRotation = next.InRotation()
-	viewdiff.Seal(&next, old)
-	p.target[name], p.dirty[name] = &next, true
+	viewdiff.StoreDigest(&next, old)
+	p.latest[name], p.dirty[name] = &next, true
 	p.changes++
-	if out {
+	if failing {
 		notify.Signal(p.urgent)
 	}
-	return out
 }
 
-// await blocks until all subscribers have acknowledged every update. It polls one service at a time,
-// because each poll blocks sends for a time proportional to the service's subscribers.
-func (p *publisher) await(z clusterSize) {
-	for p.s.Acks.Load().Subscribers != z.subscribers || p.hasUnpublishedChanges() {
+// awaitAcks blocks until all subscribers have acknowledged every update.
+func (p *publisher) awaitAcks(size clusterSize) {
+	for p.server.Acks.SampleLoad().Subscribers != size.subscribers || p.hasUnpublishedChanges() {
 		time.Sleep(100 * time.Millisecond)
 	}
-	for i := range z.services {
+	// Poll one service at a time, because each poll blocks sends while it scans the subscribers.
+	for i := range size.services {
 		for !p.allSubscribersAcked(serviceName(i)) {
 			time.Sleep(200 * time.Millisecond)
 		}
@@ -213,45 +207,45 @@ func (p *publisher) hasUnpublishedChanges() bool {
 	defer p.publishMu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.deferred.Waiting())+len(p.dirty) > 0
+	return len(p.deferred.Services())+len(p.dirty) > 0
 }
 
 func (p *publisher) allSubscribersAcked(service string) bool {
-	r, _ := p.s.Acks.Propagation(service)
-	t := p.s.Acks.Tally(service)
-	return t.Versions[slo.NumberOf(r.Published)] == t.Subscribers
+	r, _ := p.server.Acks.Propagation(service)
+	t := p.server.Acks.CountSubscribers(service)
+	return t.Versions[slo.VersionKeyOf(r.Published)] == t.Subscribers
 }
 
-// acknowledged counts subscribers' acknowledgements of changes of kind k to the first service.
-func (p *publisher) acknowledged(k slo.Kind) int64 {
-	r, _ := p.s.Acks.Propagation(serviceName(0))
+// countAcks returns how many acknowledgements service 0 has received for changes of kind k.
+func (p *publisher) countAcks(k slo.Kind) int64 {
+	r, _ := p.server.Acks.Propagation(serviceName(0))
 	return int64(r.Latency[k].Count())
 }
 
 // failEndpoint removes one endpoint and returns the time until 99% and 99.9% of subscribers ack.
-func (p *publisher) failEndpoint(z clusterSize) (p99, p999 time.Duration) {
-	before, start := p.acknowledged(slo.Withdrawal), time.Now()
-	p.toggle(serviceName(0), z.endpoints/2)
-	return quantiles(int64(z.subscribers), start, func() int64 { return p.acknowledged(slo.Withdrawal) - before })
+func (p *publisher) failEndpoint(size clusterSize) (p99, p999 time.Duration) {
+	before, start := p.countAcks(slo.Withdrawal), time.Now()
+	p.toggleEndpoint(serviceName(0), size.endpoints/2)
+	return measureAckLatency(int64(size.subscribers), start, func() int64 { return p.countAcks(slo.Withdrawal) - before })
 }
 
 // restoreEndpoint undoes failEndpoint and waits for all subscribers to acknowledge.
-func (p *publisher) restoreEndpoint(z clusterSize) {
+func (p *publisher) restoreEndpoint(size clusterSize) {
 	for turn := range 2 {
 		for p.hasUnpublishedChanges() || !p.allSubscribersAcked(serviceName(0)) {
 			time.Sleep(200 * time.Millisecond)
 		}
 		if turn == 0 {
-			p.toggle(serviceName(0), z.endpoints/2)
+			p.toggleEndpoint(serviceName(0), size.endpoints/2)
 		}
 	}
 }
 
 // churn changes random endpoints for d and measures how quickly subscribers acknowledge. About
 // failurePercent of the changes are endpoint failures.
-func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Duration, failurePercent int) churnResult {
+func (p *publisher) churn(size clusterSize, changesPerSecond float64, d time.Duration, failurePercent int) churnResult {
 	p.mu.Lock()
-	p.maxWindow, p.changes = 0, 0
+	p.maxDelay, p.changes = 0, 0
 	p.mu.Unlock()
 	before := p.ackTotals()
 	start := time.Now()
@@ -259,14 +253,14 @@ func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Durati
 		if wait := time.Until(start.Add(time.Duration(float64(n) / changesPerSecond * float64(time.Second)))); wait > 0 {
 			time.Sleep(wait)
 		}
-		name := serviceName(rand.IntN(z.services))
-		p.change(name, z, rand.IntN(100) < failurePercent)
+		name := serviceName(rand.IntN(size.services))
+		p.changeRandomEndpoint(name, size, rand.IntN(100) < failurePercent)
 	}
 	finished := time.Now()
 	// Wait for deferred changes to be published and acknowledged.
 	out := churnResult{Behind: -1}
 	settled := make(chan struct{})
-	go func() { p.await(z); close(settled) }()
+	go func() { p.awaitAcks(size); close(settled) }()
 	select {
 	case <-settled:
 		out.Behind = time.Since(finished).Seconds()
@@ -284,7 +278,7 @@ func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Durati
 	_, out.In15 = share(1)
 	out.Additions, out.In30 = share(2)
 	p.mu.Lock()
-	out.Changes, out.Window = p.changes, p.maxWindow.Seconds()
+	out.Changes, out.Window = p.changes, p.maxDelay.Seconds()
 	p.mu.Unlock()
 	return out
 }
@@ -293,11 +287,11 @@ type ackCount struct{ total, onTime int64 }
 
 // ackTotals counts total and on-time acknowledgements for each latency target in slo.Objectives.
 func (p *publisher) ackTotals() (out [3]ackCount) {
-	for _, r := range p.s.Acks.Propagations() {
+	for _, r := range p.server.Acks.Propagations() {
 		for i, objective := range slo.Objectives() {
 			h := r.Latency[objective.Kind]
 			out[i].total += int64(h.Count())
-			for k, b := range slo.Bounds {
+			for k, b := range slo.BucketBounds {
 				if b <= objective.Within {
 					out[i].onTime += int64(h.Counts[k])
 				}
@@ -307,16 +301,16 @@ func (p *publisher) ackTotals() (out [3]ackCount) {
 	return out
 }
 
-// change updates a random endpoint of the named service. If the endpoint had failed, it recovers.
-// Otherwise it fails if failure is true, and gets a new weight if failure is false.
-func (p *publisher) change(name string, z clusterSize, failure bool) {
+// changeRandomEndpoint updates a random endpoint of the named service. A failed endpoint recovers. A healthy
+// endpoint fails if injectFailure is set, and otherwise gets a new weight.
+func (p *publisher) changeRandomEndpoint(name string, size clusterSize, injectFailure bool) {
 	p.mu.Lock()
-	v := p.target[name]
-	i := rand.IntN(z.endpoints)
+	v := p.latest[name]
+	i := rand.IntN(size.endpoints)
 	in := v.Endpoints[i].InRotation()
 	p.mu.Unlock()
-	if failure == in {
-		p.toggle(name, i)
+	if injectFailure == in {
+		p.toggleEndpoint(name, i)
 		return
 	}
 	p.mu.Lock()
@@ -331,7 +325,7 @@ func (p *publisher) change(name string, z clusterSize, failure bool) {
 	}
 	next.Zones = slices.Clone(v.Zones)
 	next.Zones[0].InRotation = next.InRotation()
-	viewdiff.Seal(&next, v)
-	p.target[name], p.dirty[name] = &next, true
+	viewdiff.StoreDigest(&next, v)
+	p.latest[name], p.dirty[name] = &next, true
 	p.changes++
 }

@@ -40,10 +40,10 @@ func serviceName(i int) string { return fmt.Sprintf("service-%03d", i) }
 
 // subscriptions returns a subscriber's services: service 0, where failures are injected, and nine
 // others.
-func (z clusterSize) subscriptions(subscriber int) []string {
+func (size clusterSize) subscriptions(subscriber int) []string {
 	out := []string{serviceName(0)}
 	for k := range servicesPerSubscriber - 1 {
-		out = append(out, serviceName(1+(subscriber*(servicesPerSubscriber-1)+k)%(z.services-1)))
+		out = append(out, serviceName(1+(subscriber*(servicesPerSubscriber-1)+k)%(size.services-1)))
 	}
 	return out
 }
@@ -56,23 +56,24 @@ func endpointAddress(i int) string {
 
 // viewServer is a server under test (Fairlead or xDS) that streams endpoint lists to subscribers.
 type viewServer interface {
-	// await blocks until every subscriber has acknowledged every update.
-	await(z clusterSize)
+	// awaitAcks blocks until every subscriber has acknowledged every update.
+	awaitAcks(size clusterSize)
 	// failEndpoint removes an endpoint of service 0 and returns the acknowledgement latency.
-	failEndpoint(z clusterSize) (p99, p999 time.Duration)
+	failEndpoint(size clusterSize) (p99, p999 time.Duration)
 	// restoreEndpoint restores that endpoint and waits for the acknowledgements.
-	restoreEndpoint(z clusterSize)
-	// churn makes rate changes per second for d, of which failurePercent are endpoint failures.
-	churn(z clusterSize, rate float64, d time.Duration, failurePercent int) churnResult
+	restoreEndpoint(size clusterSize)
+	// churn changes random endpoints for d. About failurePercent of the changes are failures.
+	churn(size clusterSize, changesPerSecond float64, d time.Duration, failurePercent int) churnResult
 }
 
 // churnResult describes how subscribers kept up with a sustained stream of endpoint changes.
 type churnResult struct {
 	Changes                int
 	Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
-	In5, In15, In30        float64 // fraction of removals acked within 5 s and 15 s, and of additions within 30 s
-	Window                 float64 // maximum delay of additions, in seconds
-	Behind                 float64 // seconds from the last change to the last ack; -1 if over a minute
+	In5, In15              float64 // fraction of removals acknowledged within 5 s and 15 s
+	In30                   float64 // fraction of additions acknowledged within 30 s
+	Window                 float64 // longest time for which the server deferred additions, in seconds
+	Behind                 float64 // catch-up time after the last change, in seconds; -1 if over a minute
 }
 
 var bytesSent atomic.Int64 // including TLS overhead
@@ -99,16 +100,16 @@ func main() {
 	ours := flag.Bool("ours", true, "use Fairlead instead of go-control-plane")
 	client := flag.String("subscribe", "", "server address to subscribe to; if empty, run the server")
 	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
-	var z clusterSize
-	flag.IntVar(&z.subscribers, "subscribers", 1000, "")
-	flag.IntVar(&z.services, "services", 450, "")
-	flag.IntVar(&z.endpoints, "endpoints", 100, "")
+	var size clusterSize
+	flag.IntVar(&size.subscribers, "subscribers", 1000, "")
+	flag.IntVar(&size.services, "services", 450, "")
+	flag.IntVar(&size.endpoints, "endpoints", 100, "")
 	flag.Parse()
 	if *client != "" {
 		if *ours {
-			subscribeFairlead(*client, z)
+			runFairleadSubscribers(*client, size)
 		} else {
-			subscribeXDS(*client, z)
+			runXDSSubscribers(*client, size)
 		}
 		return
 	}
@@ -118,16 +119,16 @@ func main() {
 	}
 	var s viewServer
 	if *ours {
-		s = serveFairlead(byteCountingListener{l}, z)
+		s = serveFairlead(byteCountingListener{l}, size)
 	} else {
-		s = serveXDS(byteCountingListener{l}, z)
+		s = serveXDS(byteCountingListener{l}, size)
 	}
 	fmt.Println("ready")
-	serveCommands(s, z)
+	serveCommands(s, size)
 }
 
-// result holds the measurements that the server prints after each benchmark command.
-type result struct {
+// commandResult holds the measurements that the server prints after each benchmark command.
+type commandResult struct {
 	P99, P999 float64      `json:",omitempty"` // acknowledgement latency in ms
 	Churned   *churnResult `json:",omitempty"`
 	Bytes     int64        // sent to subscribers
@@ -137,24 +138,24 @@ type result struct {
 }
 
 // serveCommands runs benchmark commands from standard input against s and prints the results.
-func serveCommands(s viewServer, z clusterSize) {
+func serveCommands(s viewServer, size clusterSize) {
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
 		args := strings.Fields(in.Text())
 		if len(args) == 0 {
 			continue
 		}
-		var a result
+		var a commandResult
 		bytes, cpu := bytesSent.Load(), cpuSeconds()
 		switch args[0] {
 		case "await":
-			s.await(z)
+			s.awaitAcks(size)
 		case "fail":
-			p99, p999 := s.failEndpoint(z)
+			p99, p999 := s.failEndpoint(size)
 			time.Sleep(50 * time.Millisecond) // wait for the last 0.1%
 			a.P99, a.P999 = float64(p99.Microseconds())/1000, float64(p999.Microseconds())/1000
 			a.Bytes, a.CPU = bytesSent.Load()-bytes, cpuSeconds()-cpu
-			s.restoreEndpoint(z)
+			s.restoreEndpoint(size)
 			printResult(a)
 			continue
 		case "churn":
@@ -164,7 +165,7 @@ func serveCommands(s viewServer, z clusterSize) {
 			if err := errors.Join(badRate, badTime, badCount); err != nil {
 				log.Fatalf("invalid churn command %q: %v", args, err)
 			}
-			c := s.churn(z, rate, d, failures)
+			c := s.churn(size, rate, d, failures)
 			a.Churned = &c
 		case "profile":
 			if len(args) > 1 {
@@ -191,7 +192,7 @@ func serveCommands(s viewServer, z clusterSize) {
 	}
 }
 
-func printResult(a result) {
+func printResult(a commandResult) {
 	b, err := json.Marshal(a)
 	if err != nil {
 		log.Fatal(err)
@@ -221,8 +222,8 @@ func selfSignedTLS() *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}}
 }
 
-// quantiles polls count and returns how long after start it reached 99% and 99.9% of total.
-func quantiles(total int64, start time.Time, count func() int64) (p99, p999 time.Duration) {
+// measureAckLatency polls count and returns how long after start it reached 99% and 99.9% of total.
+func measureAckLatency(total int64, start time.Time, count func() int64) (p99, p999 time.Duration) {
 	for p999 == 0 && time.Since(start) < 2*time.Minute {
 		n := count()
 		if p99 == 0 && 100*n >= 99*total {

@@ -19,14 +19,13 @@ import (
 
 const streamsPerConn = 100
 
-// runSubscribers calls open to start each subscriber's stream, and then blocks forever. It sets up
-// four connections at a time, to mimic a server that limits new clients. open must arrange for synced
-// to be called once subscriber i has its initial views.
-func runSubscribers(address string, z clusterSize, open func(conn *grpc.ClientConn, i int, synced func()) error) {
+// runSubscribers calls openStream for each simulated subscriber, then blocks forever. Each stream
+// must call synced once it has received its initial views.
+func runSubscribers(address string, size clusterSize, openStream func(conn *grpc.ClientConn, i int, synced func()) error) {
 	creds := credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}})
 	var opened sync.WaitGroup
-	gate := make(chan struct{}, 4)
-	for first := 0; first < z.subscribers; first += streamsPerConn {
+	gate := make(chan struct{}, 4) // mimics a server that limits new connections
+	for first := 0; first < size.subscribers; first += streamsPerConn {
 		gate <- struct{}{}
 		opened.Add(1)
 		go func() {
@@ -37,9 +36,9 @@ func runSubscribers(address string, z clusterSize, open func(conn *grpc.ClientCo
 				log.Fatal(err)
 			}
 			var all sync.WaitGroup
-			for i := first; i < min(first+streamsPerConn, z.subscribers); i++ {
+			for i := first; i < min(first+streamsPerConn, size.subscribers); i++ {
 				all.Add(1)
-				if err := open(conn, i, all.Done); err != nil {
+				if err := openStream(conn, i, all.Done); err != nil {
 					log.Fatal(err)
 				}
 			}
@@ -51,8 +50,9 @@ func runSubscribers(address string, z clusterSize, open func(conn *grpc.ClientCo
 	select {}
 }
 
-func subscribeFairlead(address string, z clusterSize) {
-	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
+// runFairleadSubscribers connects size.subscribers simulated clients to a Fairlead server. It never returns.
+func runFairleadSubscribers(address string, size clusterSize) {
+	runSubscribers(address, size, func(conn *grpc.ClientConn, i int, synced func()) error {
 		name := fmt.Sprintf("c%05d", i)
 		stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(metadata.AppendToOutgoingContext(context.Background(), "name", name))
 		if err != nil {
@@ -63,7 +63,7 @@ func subscribeFairlead(address string, z clusterSize) {
 			return err
 		}
 		e := &pb.SubscriptionEdit{}
-		for _, s := range z.subscriptions(i) {
+		for _, s := range size.subscriptions(i) {
 			e.Add = append(e.Add, &pb.Subscription{Service: s})
 		}
 		if err := stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}); err != nil {
@@ -83,7 +83,7 @@ func newAck(changes ...*pb.ViewChange) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: out}}
 }
 
-// acknowledge answers each change and heartbeat. It calls synced once it has every service's data.
+// acknowledge replies to each change and heartbeat. It calls synced once the initial views arrive.
 func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	for changes, all := 0, false; ; {
 		m, err := stream.Recv()
@@ -116,13 +116,14 @@ func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	}
 }
 
-func subscribeXDS(address string, z clusterSize) {
-	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
+// runXDSSubscribers connects size.subscribers simulated clients to an xDS server. It never returns.
+func runXDSSubscribers(address string, size clusterSize) {
+	runSubscribers(address, size, func(conn *grpc.ClientConn, i int, synced func()) error {
 		stream, err := endpointservice.NewEndpointDiscoveryServiceClient(conn).DeltaEndpoints(context.Background())
 		if err != nil {
 			return err
 		}
-		if err := stream.Send(&discovery.DeltaDiscoveryRequest{Node: &core.Node{Id: fmt.Sprintf("c%05d", i)}, TypeUrl: typeEDS, ResourceNamesSubscribe: z.subscriptions(i)}); err != nil {
+		if err := stream.Send(&discovery.DeltaDiscoveryRequest{Node: &core.Node{Id: fmt.Sprintf("c%05d", i)}, TypeUrl: typeEDS, ResourceNamesSubscribe: size.subscriptions(i)}); err != nil {
 			return err
 		}
 		go func() {

@@ -35,10 +35,10 @@ type xdsServer struct {
 	sent    atomic.Int64
 }
 
-func serveXDS(l net.Listener, z clusterSize) viewServer {
-	x := &xdsServer{size: z, removed: map[string]map[int]bool{}}
+func serveXDS(l net.Listener, size clusterSize) viewServer {
+	x := &xdsServer{size: size, removed: map[string]map[int]bool{}}
 	all := map[string]types.Resource{}
-	for i := range z.services {
+	for i := range size.services {
 		all[serviceName(i)] = x.loadAssignment(serviceName(i))
 	}
 	x.cache = cache.NewLinearCache(typeEDS, cache.WithInitialResources(all))
@@ -76,8 +76,8 @@ func (x *xdsServer) loadAssignment(name string) *endpointpb.ClusterLoadAssignmen
 	return &endpointpb.ClusterLoadAssignment{ClusterName: name, Endpoints: []*endpointpb.LocalityLbEndpoints{group}}
 }
 
-// toggle removes endpoint i of the named service, or restores it if it was removed.
-func (x *xdsServer) toggle(name string, i int) {
+// toggleEndpoint removes endpoint i of the named service, or restores it if it was removed.
+func (x *xdsServer) toggleEndpoint(name string, i int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.removed[name] == nil {
@@ -93,40 +93,40 @@ func (x *xdsServer) toggle(name string, i int) {
 	}
 }
 
-// await blocks until all responses are acknowledged and the server is idle.
-func (x *xdsServer) await(z clusterSize) {
+// awaitAcks blocks until all responses are acknowledged and the server is idle.
+func (x *xdsServer) awaitAcks(size clusterSize) {
 	for quiet := 0; quiet < 3; {
 		sent, acks := x.sent.Load(), x.acks.Load()
 		time.Sleep(200 * time.Millisecond)
-		if quiet++; x.sent.Load() != sent || x.acks.Load() != acks || sent < int64(z.subscribers) || acks < sent {
+		if quiet++; x.sent.Load() != sent || x.acks.Load() != acks || sent < int64(size.subscribers) || acks < sent {
 			quiet = 0
 		}
 	}
 }
 
 // failEndpoint removes one endpoint and returns the time until 99% and 99.9% of subscribers ack.
-func (x *xdsServer) failEndpoint(z clusterSize) (p99, p999 time.Duration) {
+func (x *xdsServer) failEndpoint(size clusterSize) (p99, p999 time.Duration) {
 	before, start := x.acks.Load(), time.Now()
-	x.toggle(serviceName(0), z.endpoints/2)
-	return quantiles(int64(z.subscribers), start, func() int64 { return x.acks.Load() - before })
+	x.toggleEndpoint(serviceName(0), size.endpoints/2)
+	return measureAckLatency(int64(size.subscribers), start, func() int64 { return x.acks.Load() - before })
 }
 
 // restoreEndpoint undoes failEndpoint and waits for all subscribers to acknowledge.
-func (x *xdsServer) restoreEndpoint(z clusterSize) {
-	x.await(z)
-	x.toggle(serviceName(0), z.endpoints/2)
-	x.await(z)
+func (x *xdsServer) restoreEndpoint(size clusterSize) {
+	x.awaitAcks(size)
+	x.toggleEndpoint(serviceName(0), size.endpoints/2)
+	x.awaitAcks(size)
 }
 
 // churn changes random endpoints for d and measures how long subscribers then take to catch up.
-func (x *xdsServer) churn(z clusterSize, changesPerSecond float64, d time.Duration, _ int) churnResult {
+func (x *xdsServer) churn(size clusterSize, changesPerSecond float64, d time.Duration, _ int) churnResult {
 	start := time.Now()
 	out := churnResult{Behind: -1}
 	for ; time.Since(start) < d; out.Changes++ {
 		if wait := time.Until(start.Add(time.Duration(float64(out.Changes) / changesPerSecond * float64(time.Second)))); wait > 0 {
 			time.Sleep(wait)
 		}
-		x.toggle(serviceName(rand.IntN(z.services)), rand.IntN(z.endpoints))
+		x.toggleEndpoint(serviceName(rand.IntN(size.services)), rand.IntN(size.endpoints))
 	}
 	finished := time.Now()
 	for time.Since(finished) < time.Minute {

@@ -55,7 +55,7 @@ func main() {
 		fmt.Println("cannot listen:", err)
 		os.Exit(1)
 	}
-	server := &http.Server{Handler: routes()}
+	server := &http.Server{Handler: newHandler()}
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
 	go func() {
@@ -116,7 +116,7 @@ func flagOnSignal(s syscall.Signal) *atomic.Bool {
 	return received
 }
 
-func routes() http.Handler {
+func newHandler() http.Handler {
 	var served, inFlight, peak atomic.Int64
 	failing := flagOnSignal(syscall.SIGUSR1) // every third request fails
 	slow := flagOnSignal(syscall.SIGWINCH)   // responses take two seconds
@@ -136,12 +136,12 @@ func routes() http.Handler {
 			fmt.Println("cannot write headers:", err)
 		}
 	})
-	mux.HandleFunc("/sleep", sleep)
-	mux.HandleFunc("POST /execute", execute)
-	mux.HandleFunc("/zeros", zeros)
-	mux.HandleFunc("/count", count)
-	mux.HandleFunc("/echo", echo)
-	mux.HandleFunc("/ticks", ticks)
+	mux.HandleFunc("/sleep", handleSleep)
+	mux.HandleFunc("POST /execute", handleExecute)
+	mux.HandleFunc("/zeros", handleZeros)
+	mux.HandleFunc("/count", handleCount)
+	mux.HandleFunc("/echo", handleEcho)
+	mux.HandleFunc("/ticks", handleTicks)
 	mux.HandleFunc("/ws", echoWebSocket)
 	mux.HandleFunc("/peak", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, peak.Load()) })
 	mux.HandleFunc("/inflight", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, inFlight.Load()-1) }) // excluding this request
@@ -171,8 +171,8 @@ func routes() http.Handler {
 	})
 }
 
-// sleep responds after ?for=DURATION, or logs that the client disconnected.
-func sleep(w http.ResponseWriter, r *http.Request) {
+// handleSleep responds after ?for=DURATION, or logs that the client disconnected.
+func handleSleep(w http.ResponseWriter, r *http.Request) {
 	d, err := time.ParseDuration(r.URL.Query().Get("for"))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -186,10 +186,10 @@ func sleep(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// execute appends the "key" query parameter to the file $LEDGER/executed, so that tests can count how
+// handleExecute appends the "key" query parameter to the file $LEDGER/executed, so that tests can count how
 // often a request ran. It then sleeps for the duration in the "for" parameter, and responds with the
 // revision and instance.
-func execute(w http.ResponseWriter, r *http.Request) {
+func handleExecute(w http.ResponseWriter, r *http.Request) {
 	d, errD := time.ParseDuration(r.URL.Query().Get("for"))
 	f, errF := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err := errors.Join(errD, errF); err != nil {
@@ -205,8 +205,8 @@ func execute(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 }
 
-// zeros responds with as many zero bytes as the "n" query parameter specifies.
-func zeros(w http.ResponseWriter, r *http.Request) {
+// handleZeros responds with as many zero bytes as the "n" query parameter specifies.
+func handleZeros(w http.ResponseWriter, r *http.Request) {
 	n, err := strconv.ParseInt(r.URL.Query().Get("n"), 10, 64)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -223,8 +223,8 @@ func zeros(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// count responds with the length of the request body.
-func count(w http.ResponseWriter, r *http.Request) {
+// handleCount responds with the length of the request body.
+func handleCount(w http.ResponseWriter, r *http.Request) {
 	n, err := io.Copy(io.Discard, r.Body)
 	if err != nil {
 		fmt.Println("cannot read the body:", err)
@@ -233,8 +233,8 @@ func count(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, n)
 }
 
-// echo streams the request body back as it arrives.
-func echo(w http.ResponseWriter, r *http.Request) {
+// handleEcho streams the request body back as it arrives.
+func handleEcho(w http.ResponseWriter, r *http.Request) {
 	rc := http.NewResponseController(w)
 	if err := rc.EnableFullDuplex(); err != nil {
 		fmt.Println("cannot go full duplex:", err)
@@ -256,8 +256,8 @@ func echo(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// ticks streams server-sent events. Query parameters set their number (n) and interval (every).
-func ticks(w http.ResponseWriter, r *http.Request) {
+// handleTicks streams server-sent events. Query parameters set their number (n) and interval (every).
+func handleTicks(w http.ResponseWriter, r *http.Request) {
 	n, errN := strconv.Atoi(r.URL.Query().Get("n"))
 	every, errD := time.ParseDuration(r.URL.Query().Get("every"))
 	if err := errors.Join(errN, errD); err != nil {

@@ -40,7 +40,7 @@ func main() {
 		fmt.Println(err)
 	}
 
-	c := &counts{all: map[string]int{}}
+	c := &outcomeCounts{byOutcome: map[string]int{}}
 	var wg sync.WaitGroup
 	for range *workers {
 		wg.Go(func() {
@@ -77,22 +77,22 @@ func call(client *http.Client, url string) string {
 	return resp.Status
 }
 
-// counts tallies requests by outcome.
-type counts struct {
-	mu  sync.Mutex
-	all map[string]int
+// outcomeCounts tallies requests by HTTP status or error text.
+type outcomeCounts struct {
+	mu        sync.Mutex
+	byOutcome map[string]int
 }
 
-func (c *counts) add(outcome string) {
+func (c *outcomeCounts) add(outcome string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.all[outcome]++; c.all[outcome] == 1 {
+	if c.byOutcome[outcome]++; c.byOutcome[outcome] == 1 {
 		fmt.Println("first", outcome)
 	}
 }
 
-func (c *counts) print(label string) {
+func (c *outcomeCounts) print(label string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fmt.Println(label, c.all)
+	fmt.Println(label, c.byOutcome)
 }

@@ -29,19 +29,20 @@ type agentCmd struct {
 }
 
 func (cmd *agentCmd) Run(c *invocation) error {
-	workloads, err := cmd.workloads()
+	workloads, err := cmd.workloadsByUID()
 	if err != nil {
 		return err
 	}
-	return roleError(c.env.Roles.Agent(c.ctx, options.Agent{
+	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
 		Process: c.processOptions(cmd.logFlags), Join: options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
-		Identity: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
-		Workloads: workloads, Tokens: cmd.Tokens,
+		IdentityDir: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
+		Workloads: workloads, AccessTokensFile: cmd.Tokens,
 	}))
 }
 
-// workloads returns the --workload names keyed by user ID, or nil if there are none.
-func (cmd *agentCmd) workloads() (map[uint32]string, error) {
+// workloadsByUID returns the workload names from --workload, keyed by Unix user ID. It returns nil if the
+// flag is not set.
+func (cmd *agentCmd) workloadsByUID() (map[uint32]string, error) {
 	if len(cmd.Workloads) == 0 {
 		return nil, nil
 	}

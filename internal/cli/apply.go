@@ -20,9 +20,9 @@ type fileFlag struct {
 	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML file with one or more manifests, or - for standard input."`
 }
 
-// load parses all manifests and hashes their executables, so that invalid input is reported before
+// loadManifests parses all manifests and hashes their executables, so that invalid input is reported before
 // any API call.
-func (f fileFlag) load(c *invocation) ([]loadedManifest, error) {
+func (f fileFlag) loadManifests(c *invocation) ([]loadedManifest, error) {
 	text, dir, err := f.readBytes(c)
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ type applyCmd struct {
 // Run submits each manifest and then waits for the rollouts. A manifest is rejected if someone else
 // changes its service in the meantime.
 func (cmd *applyCmd) Run(c *invocation) error {
-	all, err := cmd.load(c)
+	all, err := cmd.loadManifests(c)
 	if err != nil {
 		return err
 	}
@@ -81,10 +81,10 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	defer cl.close()
 	var submitted []applyResult
 	for _, d := range all {
-		a, err := c.apply(cl, d)
+		a, err := c.submitManifest(cl, d)
 		if err != nil {
 			c.printSubmitted(submitted)
-			return c.applyError(submitted, fmt.Errorf("service %s: %w", d.Metadata.Name, err))
+			return c.applyExitError(submitted, fmt.Errorf("service %s: %w", d.Metadata.Name, err))
 		}
 		submitted = append(submitted, a)
 	}
@@ -92,17 +92,17 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	for _, a := range submitted {
 		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
 	}
-	return c.applyError(submitted, failed)
+	return c.applyExitError(submitted, failed)
 }
 
-// applyError returns the error with which `apply` exits, normally err. Exit code ExitInvalid means
-// that nothing changed, so if an earlier manifest did change a service, ExitFailed is used instead.
-func (c *invocation) applyError(submitted []applyResult, err error) error {
+// applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid
+// with ExitFailed if a submitted manifest has already changed a service.
+func (c *invocation) applyExitError(submitted []applyResult, err error) error {
 	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
 	if err == nil || !written || exitCode(err) != ExitInvalid {
 		return err
 	}
-	reportError(c.env, err)
+	reportError(c.env, err) // ExitInvalid would wrongly imply that nothing changed
 	return exitError{ExitFailed}
 }
 
@@ -112,14 +112,14 @@ type applyResult struct {
 	*fairleadv1.DeployResponse
 }
 
-// apply uploads a manifest's executable, if any, and submits its deploy request.
-func (c *invocation) apply(cl *client, d loadedManifest) (applyResult, error) {
+// submitManifest uploads a manifest's executable, if any, and submits its deploy request.
+func (c *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, error) {
 	base, err := c.baseSettings(cl, d.Metadata.Name)
 	if err != nil {
 		return applyResult{}, err
 	}
-	if d.file != nil {
-		if err := c.upload(cl, d.file); err != nil {
+	if d.executable != nil {
+		if err := c.upload(cl, d.executable); err != nil {
 			return applyResult{}, err
 		}
 	}
@@ -143,21 +143,22 @@ func (c *invocation) printSubmitted(submitted []applyResult) {
 	}
 }
 
-func (c *invocation) waitForApply(cl *client, a applyResult, wait waitFlags) error {
-	if a.GetUnchanged() {
-		return c.printUnchanged(cl, operation{service: a.service}, a.DeployResponse)
+func (c *invocation) waitForApply(cl *client, result applyResult, wait waitFlags) error {
+	if result.GetUnchanged() {
+		return c.printUnchanged(cl, operation{service: result.service}, result.DeployResponse)
 	}
-	return c.waitFor(cl, operation{service: a.service, generation: a.GetGeneration(), verb: "deploy", wait: wait})
+	return c.waitFor(cl, operation{service: result.service, generation: result.GetGeneration(), verb: "deploy", wait: wait})
 }
 
 // loadedManifest is a manifest and the local executable that it refers to, if any.
 type loadedManifest struct {
 	manifest.Service
-	file    *artifact
-	request *fairleadv1.DeployRequest
+	executable *artifact
+	request    *fairleadv1.DeployRequest
 }
 
-// loadManifest resolves a relative executable against dir and builds the deploy request.
+// loadManifest hashes the manifest's executable and builds its deploy request. A relative executable
+// path is resolved against dir.
 func loadManifest(s manifest.Service, dir string) (loadedManifest, error) {
 	command := s.Command()
 	if len(command) > 0 && strings.Contains(command[0], "/") && !filepath.IsAbs(command[0]) {
@@ -184,7 +185,7 @@ type diffCmd struct {
 
 // Run prints the changes that apply would make, and exits with ExitFailed if there are any.
 func (cmd *diffCmd) Run(c *invocation) error {
-	all, err := cmd.load(c)
+	all, err := cmd.loadManifests(c)
 	if err != nil {
 		return err
 	}
@@ -210,12 +211,12 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	return nil
 }
 
-func (p *printer) printDifferences(all []manifest.Difference) error {
+func (p *printer) printDifferences(diffs []manifest.Difference) error {
 	if !p.isTable() {
-		return p.printValue(all)
+		return p.printValue(diffs)
 	}
 	last := ""
-	for _, d := range all {
+	for _, d := range diffs {
 		if d.Service != last {
 			last = d.Service
 			p.line("%s", d.Service)

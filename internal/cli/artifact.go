@@ -59,7 +59,7 @@ func localArtifact(command []string) (*artifact, error) {
 	}
 	a := &artifact{path: path}
 	sum := sha256.New()
-	state, err := a.read(func(b []byte) error {
+	state, err := a.readChunks(func(b []byte) error {
 		sum.Write(b) // never fails
 		return nil
 	})
@@ -85,8 +85,8 @@ func checkExecutable(path string) error {
 	return nil
 }
 
-// read passes the file to consume in chunks. It fails if the file is modified or replaced meanwhile.
-func (a *artifact) read(consume func([]byte) error) (fileState, error) {
+// readChunks passes the file to consume in chunks. It fails if the file is modified or replaced meanwhile.
+func (a *artifact) readChunks(consume func([]byte) error) (fileState, error) {
 	f, err := os.Open(a.path)
 	if err != nil {
 		return fileState{}, errcode.New(errcode.Invalid, "", "cannot read %s: %w", a.path, err)
@@ -114,8 +114,8 @@ func (a *artifact) read(consume func([]byte) error) (fileState, error) {
 	return before, a.checkUnchanged(f, before)
 }
 
-// checkUnchanged returns an error if the open file f, or the file now at a.path, differs from before.
-func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
+// checkUnchanged returns an error if the file was modified or replaced after oldState was recorded.
+func (a *artifact) checkUnchanged(f *os.File, oldState fileState) error {
 	after, err := statFile(f)
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", a.path, err)
@@ -129,7 +129,7 @@ func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
-	if after != before || now != before {
+	if after != oldState || now != oldState {
 		return a.fileChangedError()
 	}
 	return nil
@@ -153,7 +153,7 @@ func (c *invocation) upload(cl *client, a *artifact) error {
 	err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: header}})
 	var state fileState
 	if err == nil {
-		state, err = a.read(func(b []byte) error {
+		state, err = a.readChunks(func(b []byte) error {
 			return s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Chunk{Chunk: b}})
 		})
 	}

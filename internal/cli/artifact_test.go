@@ -36,7 +36,7 @@ func TestArtifact_RejectsFileChangedDuringRead(t *testing.T) {
 		}
 		a := &artifact{path: path}
 		first := true
-		_, err := a.read(func([]byte) error {
+		_, err := a.readChunks(func([]byte) error {
 			if !first {
 				return nil
 			}
@@ -49,7 +49,7 @@ func TestArtifact_RejectsFileChangedDuringRead(t *testing.T) {
 		if a.path = filepath.Join(t.TempDir(), "unchanged"); os.WriteFile(a.path, []byte("#!/bin/sh\n"), 0o755) != nil {
 			t.Fatal("cannot write the test file")
 		}
-		if _, err := a.read(func([]byte) error { return nil }); err != nil {
+		if _, err := a.readChunks(func([]byte) error { return nil }); err != nil {
 			t.Errorf("reading an unchanged file: %v", err)
 		}
 	}

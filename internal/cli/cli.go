@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -31,7 +32,7 @@ const (
 	ExitInconclusive = 4 // not enough data for a result
 )
 
-const exitCodes = "Exit codes: 0 success, 1 failure, 2 invalid input (nothing was changed),\n" +
+const exitCodesHelp = "Exit codes: 0 success, 1 failure, 2 invalid input (nothing was changed),\n" +
 	"3 API unreachable, 4 inconclusive."
 
 // Env provides the arguments, I/O streams and environment for [Run].
@@ -91,6 +92,7 @@ type commands struct {
 	Agent   agentCmd   `cmd:"" group:"Run" help:"Run an agent, which looks up service endpoints for local programs."`
 	Relay   relayCmd   `cmd:"" group:"Run" help:"Run a relay, which forwards endpoint updates to many clients."`
 
+	Help      helpCmd      `cmd:"" hidden:"" help:"Show help for a command."`
 	Reference referenceCmd `cmd:"" hidden:"" help:"Print the CLI reference as Markdown."`
 }
 
@@ -103,7 +105,7 @@ type rolloutCmd struct {
 type healthCmd struct {
 	History healthHistoryCmd `cmd:"" help:"List changes in the health of a service's instances."`
 	Flaps   healthFlapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
-	Guard   guardCmd         `cmd:"" help:"Decide whether to eject instances when too many are unhealthy at once."`
+	Guard   fractionGuardCmd `cmd:"" help:"Decide whether to eject instances when too many are unhealthy at once."`
 }
 
 type clientsCmd struct {
@@ -126,7 +128,7 @@ type invocation struct {
 	out  *printer
 }
 
-// exitError sets the exit code of a command that has already printed its failure.
+// exitError sets the exit code of a command that has already printed its result.
 type exitError struct{ code int }
 
 func (e exitError) Error() string { return fmt.Sprintf("exit %d", e.code) }
@@ -170,8 +172,8 @@ func Run(ctx context.Context, env Env) int {
 	return reportError(env, c.run(kctx))
 }
 
-// run runs the selected command. If its Run method takes a *client, the API is dialled first.
-// Commands that validate local input before connecting call dial themselves.
+// run runs the selected command. It connects to the API first if the command's Run method takes a
+// *client. Other commands call dial themselves if they need a connection.
 func (c *invocation) run(kctx *kong.Context) error {
 	var cl *client
 	var dialErr error
@@ -222,12 +224,14 @@ func exitCode(err error) int {
 	return ExitFailed
 }
 
-// parseErrorText rewords the parser's errors about numbers.
+// parseErrorText returns the message for a command-line error, without Go's integer type names.
 func parseErrorText(err error) string {
 	if flag, ok := strings.CutPrefix(err.Error(), "unknown flag -"); ok && strings.IndexAny(flag, "0123456789") == 0 {
 		return "a negative number is not allowed here"
 	}
-	return strings.Replace(err.Error(), "a valid 32 bit int", "a whole number (not too large)", 1)
+	outOfRange := regexp.MustCompile(`expected a valid \d+ bit u?int but got "(-?[1-9]\d*)"`)
+	text := outOfRange.ReplaceAllString(err.Error(), "$1 is out of range")
+	return regexp.MustCompile(`a valid \d+ bit u?int`).ReplaceAllString(text, "a whole number")
 }
 
 // usageHint suggests a fix for a command line that failed to parse.

@@ -168,8 +168,8 @@ func apiError(err error) error {
 
 type unaryRPC[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
-// show calls a unary RPC and prints the response: as JSON or YAML if requested, or else with render.
-func show[Req, Resp any, Msg interface {
+// callAndPrint calls a unary RPC and prints the response with printMessage.
+func callAndPrint[Req, Resp any, Msg interface {
 	*Resp
 	proto.Message
 }](c *invocation, rpc unaryRPC[Req, Resp], req *Req, render func(Msg)) error {
@@ -180,8 +180,8 @@ func show[Req, Resp any, Msg interface {
 	return printMessage(c.out, Msg(resp.Msg), render)
 }
 
-// printMessage prints m as JSON or YAML if requested. Otherwise it escapes the control characters
-// in m and passes it to render.
+// printMessage prints m in the format selected by --output. For text output, it escapes control
+// characters in m and calls render.
 func printMessage[M proto.Message](p *printer, m M, render func(M)) error {
 	if !p.isTable() {
 		return p.printProto(m)
@@ -191,8 +191,8 @@ func printMessage[M proto.Message](p *printer, m M, render func(M)) error {
 	return nil
 }
 
-// submit calls the RPC that starts op, then prints the operation's progress until it finishes.
-func submit[Req, Resp any, Msg interface {
+// submitAndWait calls the RPC that starts op, then prints the operation's progress until it finishes.
+func submitAndWait[Req, Resp any, Msg interface {
 	*Resp
 	GetGeneration() int32
 }](c *invocation, cl *client, rpc unaryRPC[Req, Resp], req *Req, op operation) error {

@@ -19,7 +19,7 @@ type clientsListCmd struct {
 
 func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListSubscribersRequest{Service: cmd.Name, Limit: cmd.Limit}
-	return show(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
+	return callAndPrint(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
 		c.out.line("%s: endpoint list %s, connected clients: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
 		if m.GetDenied() > 0 {
 			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
@@ -51,9 +51,9 @@ func (p *printer) printSubscribersPerVersion(m *fairleadv1.ListSubscribersRespon
 	p.printTable("VERSION CLIENTS LAG", rows)
 }
 
-func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
+func (p *printer) printSubscribers(subscribers []*fairleadv1.SubscriberStatus) {
 	var rows [][]string
-	for _, s := range all {
+	for _, s := range subscribers {
 		name := s.GetRole() + "/" + s.GetName()
 		if s.GetVia() != "" {
 			name += " via " + s.GetVia()
@@ -76,8 +76,8 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
 }
 
-// lagText formats how far a client is behind on endpoint updates. If lag is nil, it returns "current"
-// if the client has an endpoint list (hasView), and "-" if it has none.
+// lagText formats how far a client's view is behind. A nil lag is shown as "current", or as "-" if
+// the client has no view.
 func lagText(lag *durationpb.Duration, hasView bool) string {
 	switch {
 	case lag != nil:
@@ -163,7 +163,7 @@ type clientsRoutesCmd struct {
 }
 
 func (cmd *clientsRoutesCmd) Run(c *invocation, cl *client) error {
-	return show(c, cl.ListRouters, &fairleadv1.ListRoutersRequest{Service: cmd.Name, Limit: cmd.Limit}, c.out.printClientRoutes)
+	return callAndPrint(c, cl.ListRouters, &fairleadv1.ListRoutersRequest{Service: cmd.Name, Limit: cmd.Limit}, c.out.printClientRoutes)
 }
 
 func (p *printer) printClientRoutes(m *fairleadv1.ListRoutersResponse) {

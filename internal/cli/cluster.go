@@ -2,16 +2,19 @@ package cli
 
 import (
 	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 type clusterInfoCmd struct{}
 
-// Run prints the version, store and alerts of the replica that it connects to, leader or not.
+// Run prints the version, store and alerts of the connected replica, which need not be the leader.
 func (cmd *clusterInfoCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.GetInfoRequest{}
-	return show(c, cl.admin.GetInfo, req, func(m *fairleadv1.GetInfoResponse) {
+	return callAndPrint(c, cl.admin.GetInfo, req, func(m *fairleadv1.GetInfoResponse) {
 		c.out.line("version      %s", m.GetVersion())
 		c.out.line("region       %s", orDash(m.GetRegion()))
 		c.out.line("leader       %s", yesNo(m.GetLeading()))
@@ -29,7 +32,7 @@ type clusterProbersCmd struct{}
 
 func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListProbersRequest{}
-	return show(c, cl.ListProbers, req, func(m *fairleadv1.ListProbersResponse) {
+	return callAndPrint(c, cl.ListProbers, req, func(m *fairleadv1.ListProbersResponse) {
 		if !m.GetObserving() {
 			c.out.line("No data yet: the control plane is still starting. Try again shortly.")
 			return
@@ -64,4 +67,21 @@ type clusterCmd struct {
 	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
 	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
 	Drill   drillCmd          `cmd:"" help:"Simulate a failure on the running cluster."`
+}
+
+type tokenCmd struct {
+	Create tokenCreateCmd `cmd:"" help:"Create a single-use join token."`
+}
+
+type tokenCreateCmd struct {
+	Role string        `name:"role" required:"" placeholder:"ROLE" help:"Role that the token grants: host, gateway, prober, relay, agent or caller."`
+	Name string        `name:"name" help:"Allow joining only under this name. Default: any name."`
+	TTL  time.Duration `name:"ttl" default:"1h" placeholder:"D" help:"Time until the token expires. Default: ${default}."`
+}
+
+func (cmd *tokenCreateCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.CreateTokenRequest{Role: cmd.Role, Name: cmd.Name, Ttl: durationpb.New(cmd.TTL)}
+	return callAndPrint(c, cl.admin.CreateToken, req, func(m *fairleadv1.CreateTokenResponse) {
+		c.out.line("%s", m.GetToken())
+	})
 }

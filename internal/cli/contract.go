@@ -22,8 +22,9 @@ type contractTestCmd struct {
 	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing."`
 }
 
-// Run tests proposed health-check settings against recorded health data. It exits with ExitFailed if
-// they are unsafe or cause a new ejection or guard trip, and ExitInconclusive on too little data.
+// Run replays recorded evidence against a proposed health contract. It exits with ExitFailed if the
+// contract is unsafe or performs worse than the current one. It exits with ExitInconclusive if there
+// is too little evidence.
 func (cmd *contractTestCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {
@@ -61,7 +62,7 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
 	var rows [][]string
 	for _, t := range m.GetTrips() {
-		zone := cmp.Or(t.GetZone(), "(zones with few instances)")
+		zone := cmp.Or(t.GetZone(), "(small zones combined)")
 		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent())})
 	}
 	if len(rows) > 0 {
@@ -84,10 +85,10 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 	p.line("\n%s", verdict)
 }
 
-// printRemovals lists the instances that the tested health-check settings would take out of traffic.
-// compareWithCurrent adds a column that shows whether the current settings would too.
-func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemoval, compareWithCurrent bool) {
-	if len(all) == 0 {
+// printRemovals lists the instances that were ejected in a replay of recorded evidence.
+// compareWithCurrent adds a column that shows whether the current health contract ejects them too.
+func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedRemoval, compareWithCurrent bool) {
+	if len(removals) == 0 {
 		return
 	}
 	columns := "TIME INSTANCE RULE REASON"
@@ -95,7 +96,7 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 		columns = "TIME INSTANCE UNDER-BOTH-CONTRACTS RULE REASON"
 	}
 	var rows [][]string
-	for _, r := range all {
+	for _, r := range removals {
 		row := []string{formatTime(r.GetAt()), r.GetInstance()}
 		if compareWithCurrent {
 			row = append(row, p.yesOrRedNo(r.GetAlsoUnderCurrent()))
@@ -116,7 +117,6 @@ type contractGetCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-// Run prints a service's health-check settings.
 func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.GetContract(c.ctx, connect.NewRequest(&fairleadv1.GetContractRequest{Service: cmd.Name}))
 	if err != nil {
@@ -125,19 +125,19 @@ func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), resp.Msg.GetDeclared())
 }
 
-// printConfig prints m, a service's health-check settings or policy, as YAML that `set` accepts.
-// customized is false if m holds the defaults. With -o json or yaml, it prints response instead.
-func (p *printer) printConfig(response, m proto.Message, customized bool) error {
+// printConfig prints a health contract or policy as editable YAML. customized is false if config
+// holds the defaults. With -o json or -o yaml, it prints the whole API response instead.
+func (p *printer) printConfig(response, config proto.Message, customized bool) error {
 	if !p.isTable() {
 		return p.printProto(response)
 	}
-	sanitizeFields(m)
+	sanitizeFields(config)
 	origin := "# defaults (not configured for this service)"
 	if customized {
 		origin = "# configured for this service"
 	}
 	p.line("%s", p.colorize(faint, origin))
-	raw, err := protojson.Marshal(m)
+	raw, err := protojson.Marshal(config)
 	if err == nil {
 		raw, err = yaml.JSONToYAML(raw)
 	}
@@ -153,7 +153,6 @@ type contractSetCmd struct {
 	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
 }
 
-// Run replaces a service's health-check settings with those in the file.
 func (cmd *contractSetCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {

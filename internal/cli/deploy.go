@@ -42,7 +42,7 @@ type deployCmd struct {
 // Run uploads the executable, submits the deploy and waits for the rollout. The deploy is rejected if
 // someone else has changed the service since Run read its settings.
 func (cmd *deployCmd) Run(c *invocation) error {
-	if err := cmd.check(c); err != nil {
+	if err := cmd.checkFlags(c); err != nil {
 		return err
 	}
 	file, err := localArtifact(cmd.Command)
@@ -58,7 +58,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	req, err := cmd.request(base, file)
+	req, err := cmd.buildRequest(base, file)
 	if err != nil {
 		return err
 	}
@@ -89,11 +89,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 }
 
 func readyTimeout(req *fairleadv1.DeployRequest) time.Duration {
-	return service.Template{ReadyTimeout: req.GetTemplate().GetReadyTimeout().AsDuration()}.ReadyDeadline()
+	return service.Template{ReadyTimeout: req.GetTemplate().GetReadyTimeout().AsDuration()}.EffectiveReadyTimeout()
 }
 
-// check validates the flags locally and makes --dir absolute.
-func (cmd *deployCmd) check(c *invocation) error {
+// checkFlags validates the flags locally and makes --dir absolute.
+func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if err := naming.CheckServiceName(cmd.Name); err != nil {
 		return err
 	}
@@ -134,16 +134,16 @@ func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service,
 	return resp.Msg.GetService(), nil
 }
 
-// request builds the deploy request by applying the flags to base, the service's inherited settings.
-// file is the executable to upload. Either may be nil.
-func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairleadv1.DeployRequest, error) {
+// buildRequest builds the deploy request by applying the flags to the settings in base. base is nil for a
+// new service. executable is nil if there is nothing to upload.
+func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, executable *artifact) (*fairleadv1.DeployRequest, error) {
 	flags := service.DeployFlags{
 		Command: cmd.Command, Env: cmd.Env, Dir: cmd.Dir, HostNames: cmd.HostName, ReadyPath: cmd.ReadyPath, User: cmd.User,
 		Concurrency: cmd.Concurrency, RequestTimeout: cmd.RequestTimeout, Drain: cmd.Drain, ReadyTimeout: cmd.ReadyTimeout,
 	}
-	if file != nil {
-		flags.Command = append([]string{filepath.Base(file.path)}, cmd.Command[1:]...)
-		flags.Artifact = file.digest
+	if executable != nil {
+		flags.Command = append([]string{filepath.Base(executable.path)}, cmd.Command[1:]...)
+		flags.Artifact = executable.digest
 	}
 	t, hosts, err := flags.Merge(toDesired(base))
 	if err != nil {
@@ -168,14 +168,13 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 	return req, nil
 }
 
-// toDesired converts s to its internal form, keeping only the fields that deploy flags are merged
-// with.
+// toDesired converts an API service to a service.Desired, with only the fields that deploy needs.
 func toDesired(s *fairleadv1.Service) *service.Desired {
 	if s == nil {
 		return nil
 	}
 	return &service.Desired{
 		Service: s.GetService(), Generation: s.GetGeneration(), Deleted: s.GetDeleted(), HostNames: s.GetHostNames(),
-		Template: servicepb.Template(s.GetTemplate()),
+		Template: servicepb.TemplateFromProto(s.GetTemplate()),
 	}
 }

@@ -46,7 +46,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 		c.out.line(drillWarning, formatDuration(cmd.For))
 		c.out.printDrillWarnings(ready.Msg)
 	}
-	if !cmd.Yes && !c.confirm() {
+	if !cmd.Yes && !c.confirmDrill() {
 		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "drill not started: confirmation required")
 	}
 	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)})); err != nil {
@@ -77,8 +77,8 @@ func (p *printer) printDrillWarnings(m *fairleadv1.PrepareDrillResponse) {
 	}
 }
 
-// confirm prompts for confirmation. It returns false if output is not a terminal.
-func (c *invocation) confirm() bool {
+// confirmDrill asks whether to start the drill. It returns false if standard output is not a terminal.
+func (c *invocation) confirmDrill() bool {
 	if !c.out.terminal {
 		return false
 	}
@@ -145,25 +145,25 @@ func (p *printer) printDrill(d *fairleadv1.Drill) {
 	}
 }
 
-// maxDrillRows limits table output. JSON and YAML output is complete.
+// maxDrillRows limits the clients listed in a drill report. JSON and YAML output lists them all.
 const maxDrillRows = 20
 
-func (p *printer) printDrillClients(all []*fairleadv1.DrillRouter) {
+func (p *printer) printDrillClients(clients []*fairleadv1.DrillRouter) {
 	var rows [][]string
-	for _, r := range all[:min(len(all), maxDrillRows)] {
+	for _, r := range clients[:min(len(clients), maxDrillRows)] {
 		views := fmt.Sprintf("%d of %d current", r.GetCurrent(), r.GetServices())
 		if r.GetServices() == 0 {
 			views = "-"
 		}
 		rows = append(rows, []string{
 			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), views, cmp.Or(r.GetServing(), "-"),
-			durationText(r.GetLastSeenAge()), cmp.Or(joinMessages(r.GetViolations()), "-"),
+			durationText(r.GetLastSeenAge()), cmp.Or(joinConditionMessages(r.GetViolations()), "-"),
 		})
 	}
 	if len(rows) > 0 {
 		p.printTable("CLIENT RECONNECTED SERVICES ROUTES LAST-SEEN VIOLATIONS", rows)
 	}
-	if more := len(all) - len(rows); more > 0 {
+	if more := len(clients) - len(rows); more > 0 {
 		p.line("%d more not shown; use -o json to list all", more)
 	}
 }
@@ -180,8 +180,8 @@ func (cmd *drillEndCmd) Run(c *invocation, cl *client) error {
 	return nil
 }
 
-func joinMessages(all []*fairleadv1.Condition) (text string) {
-	for _, c := range all {
+func joinConditionMessages(conditions []*fairleadv1.Condition) (text string) {
+	for _, c := range conditions {
 		text += " " + c.GetMessage()
 	}
 	return strings.TrimSpace(text)

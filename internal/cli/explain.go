@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -15,7 +16,7 @@ func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 		return c.explainInstance(cl, service, instance)
 	}
 	req := &fairleadv1.ExplainServiceRequest{Service: cmd.Name}
-	return show(c, cl.ExplainService, req, func(m *fairleadv1.ExplainServiceResponse) {
+	return callAndPrint(c, cl.ExplainService, req, func(m *fairleadv1.ExplainServiceResponse) {
 		c.out.line("%s: %s", m.GetService(), m.GetSummary().GetMessage())
 		c.out.printHealth(m.GetHealth())
 		for _, s := range m.GetSections() {
@@ -24,5 +25,21 @@ func (cmd *explainCmd) Run(c *invocation, cl *client) error {
 				c.out.line("  %s", l.GetMessage())
 			}
 		}
+	})
+}
+
+type eventsCmd struct {
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
+	Limit int32  `name:"limit" placeholder:"N" default:"100" help:"Number of recent events to show. Default: ${default}."`
+}
+
+func (cmd *eventsCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListEventsRequest{Service: cmd.Name, Limit: cmd.Limit}
+	return callAndPrint(c, cl.ListEvents, req, func(m *fairleadv1.ListEventsResponse) {
+		var rows [][]string
+		for _, e := range m.GetEvents() {
+			rows = append(rows, []string{formatTime(e.GetAt()), fmt.Sprint(e.GetGeneration()), orDash(e.GetRevision()), e.GetKind(), e.GetText()})
+		}
+		c.out.printTable("TIME GENERATION REVISION KIND MESSAGE", rows)
 	})
 }

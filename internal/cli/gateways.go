@@ -17,7 +17,7 @@ type gatewaysListCmd struct{}
 
 func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListGatewaysRequest{}
-	return show(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
+	return callAndPrint(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
 		var rows [][]string
 		for _, g := range m.GetGateways() {
 			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), durationText(g.GetLastSeenAge()), orDash(g.GetServing()), orDash(g.GetPersisted()), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
@@ -34,11 +34,11 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// gatewayViewsText formats how many endpoint lists g has cached, noting any that are outdated.
+// gatewayViewsText formats the number of views that g has cached, such as "12" or "12,3-outdated".
 func gatewayViewsText(g *fairleadv1.GatewayStatus) string {
 	out := fmt.Sprint(g.GetViews())
 	if n := g.GetViewsBehind(); n > 0 {
-		out += fmt.Sprintf(",%d-behind", n)
+		out += fmt.Sprintf(",%d-outdated", n)
 	}
 	if !g.GetViewsConnected() {
 		out += ",not-connected"

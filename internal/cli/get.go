@@ -52,7 +52,7 @@ func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 
 func (c *invocation) listServices(cl *client) error {
 	req := &fairleadv1.ListServicesRequest{}
-	return show(c, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
+	return callAndPrint(c, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 {
 			c.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
 			return
@@ -60,7 +60,7 @@ func (c *invocation) listServices(cl *client) error {
 		var rows [][]string
 		for _, s := range m.GetServices() {
 			rows = append(rows, []string{
-				s.GetService(), healthState(s.GetHealth()), orDash(s.GetRevision()), healthCount(s.GetHealth()),
+				s.GetService(), healthStateText(s.GetHealth()), orDash(s.GetRevision()), healthyCountText(s.GetHealth()),
 				orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
 			})
 		}

@@ -20,8 +20,8 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonInstancesNotRunning: "instances not running",
 }
 
-// healthState returns the state with its reason, such as "down (host unreachable)".
-func healthState(h *fairleadv1.ServiceHealth) string {
+// healthStateText formats a service's health and its reason, such as "down (host unreachable)".
+func healthStateText(h *fairleadv1.ServiceHealth) string {
 	text := strings.ToLower(strings.TrimPrefix(h.GetState().String(), "HEALTH_STATE_"))
 	if code := h.GetReasonCode(); code != "" {
 		text += " (" + cmp.Or(healthReasons[service.HealthReason(code)], code) + ")"
@@ -29,13 +29,13 @@ func healthState(h *fairleadv1.ServiceHealth) string {
 	return text
 }
 
-// healthCount formats the healthy and desired instance counts, such as "2/3".
-func healthCount(h *fairleadv1.ServiceHealth) string {
+// healthyCountText formats the healthy and desired instance counts, such as "2/3".
+func healthyCountText(h *fairleadv1.ServiceHealth) string {
 	return fmt.Sprintf("%d/%d", h.GetHealthy(), h.GetDesired())
 }
 
 func healthText(h *fairleadv1.ServiceHealth) string {
-	text := fmt.Sprintf("%s, %s healthy", healthState(h), healthCount(h))
+	text := fmt.Sprintf("%s, %s healthy", healthStateText(h), healthyCountText(h))
 	if hosts := h.GetUnreachableHosts(); len(hosts) > 0 {
 		text += "; no contact with " + strings.Join(hosts, ", ")
 	}
@@ -48,7 +48,7 @@ func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
 	}
 }
 
-// verdictText returns an instance's health state, with a note if its host is unreachable.
+// verdictText returns an instance's verdict, with a note if its host is unreachable.
 func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
 		return i.GetVerdict() + "," + string(service.InstanceHostUnreachable)
@@ -56,57 +56,54 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 	return i.GetVerdict()
 }
 
-// guardCmd lets an operator decide whether unhealthy instances stop receiving traffic, when so many
-// have failed at once that a safety limit (the guard) blocks their automatic removal.
-type guardCmd struct {
-	Accept  guardAcceptCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
-	Decline guardDeclineCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
+// fractionGuardCmd lets an operator accept or decline the ejections that the fraction guard has blocked.
+type fractionGuardCmd struct {
+	Accept  acceptEjectionsCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
+	Decline declineEjectionsCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// guardFlags selects the unhealthy instances that an operator decides to remove from traffic or keep.
-// A request group is a set of revisions that share one request queue.
-type guardFlags struct {
+// ejectionFlags selects the service, request group and zone whose blocked ejections an operator accepts
+// or declines.
+type ejectionFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
 
-// guardAcceptCmd overrides the safety limit on taking many unhealthy instances out of traffic at
-// once.
-type guardAcceptCmd struct{ guardFlags }
+// acceptEjectionsCmd ejects the unhealthy instances that the fraction guard has kept in rotation.
+type acceptEjectionsCmd struct{ ejectionFlags }
 
-// Run approves taking the selected unhealthy instances out of traffic.
-func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
-	return c.decideGuard(cl, cmd.guardFlags, true)
+func (cmd *acceptEjectionsCmd) Run(c *invocation, cl *client) error {
+	return c.decideEjections(cl, cmd.ejectionFlags, true)
 }
 
-// guardDeclineCmd keeps sending traffic to unhealthy instances when too many failed at once.
-type guardDeclineCmd struct{ guardFlags }
+// declineEjectionsCmd rejects the ejections that the fraction guard has blocked, so the unhealthy
+// instances keep receiving traffic.
+type declineEjectionsCmd struct{ ejectionFlags }
 
-// Run keeps the selected unhealthy instances in traffic.
-func (cmd *guardDeclineCmd) Run(c *invocation, cl *client) error {
-	return c.decideGuard(cl, cmd.guardFlags, false)
+func (cmd *declineEjectionsCmd) Run(c *invocation, cl *client) error {
+	return c.decideEjections(cl, cmd.ejectionFlags, false)
 }
 
-// decideGuard approves or declines taking the unhealthy instances that f selects out of traffic, and
-// prints the result.
-func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
+// decideEjections accepts or declines the ejections that the fraction guard has blocked, and prints the
+// result.
+func (c *invocation) decideEjections(cl *client, f ejectionFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
-	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
-		c.out.printGuards(f.Name, m.GetDecided())
+	return callAndPrint(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
+		c.out.printFractionGuards(f.Name, m.GetDecided())
 	})
 }
 
-// printGuards lists the zones with too many unhealthy instances, and whether those still get traffic.
-func (p *printer) printGuards(serviceName string, all []*fairleadv1.GuardState) {
-	for _, g := range all {
-		zone := cmp.Or(g.GetZone(), "zones with too few instances to count separately")
-		p.line("guard     tripped for %s in %s because only %d of %d instances are healthy, since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), guardEffectText(serviceName, g))
+// printFractionGuards prints a line for each request group and zone in which the fraction guard is active.
+func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.GuardState) {
+	for _, g := range guards {
+		zone := zoneText(g.GetZone())
+		p.line("guard     too few healthy instances of %s in %s (%d of %d) since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), fractionGuardEffectText(serviceName, g))
 	}
 }
 
-// guardEffectText says whether a zone with too many unhealthy instances still sends them traffic.
-func guardEffectText(serviceName string, g *fairleadv1.GuardState) string {
+// fractionGuardEffectText describes what an active fraction guard does with unhealthy instances.
+func fractionGuardEffectText(serviceName string, g *fairleadv1.GuardState) string {
 	switch {
 	case g.GetMode() == "honor":
 		return "unhealthy instances are still removed (mode honor)"
@@ -128,7 +125,7 @@ type healthHistoryCmd struct {
 
 func (cmd *healthHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListTransitionsRequest{Service: cmd.Name, Instance: cmd.Instance, Limit: cmd.Limit}
-	return show(c, cl.ListTransitions, req, func(m *fairleadv1.ListTransitionsResponse) {
+	return callAndPrint(c, cl.ListTransitions, req, func(m *fairleadv1.ListTransitionsResponse) {
 		c.out.printTable("TIME INSTANCE FROM TO RULE REASON", historyRows(m))
 		if m.GetIncompleteReason() != "" {
 			c.out.line("warning: the history is incomplete: %s", m.GetIncompleteReason())
@@ -163,15 +160,15 @@ func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {
 	return out
 }
 
-// healthFlapsCmd lists the instances that were kept out of traffic for changing health too often.
+// healthFlapsCmd lists the instances that were quarantined because their health changed too often.
 type healthFlapsCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-// Run lists the instances that were kept out of traffic for changing health too often.
+// Run lists a service's quarantined instances and the health changes that caused each quarantine.
 func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListFlapsRequest{Service: cmd.Name}
-	return show(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {
+	return callAndPrint(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {
 		if m.GetObserving() {
 			c.out.line("Health changes in the last 10 minutes: %d", m.GetChanges())
 		}

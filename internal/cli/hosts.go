@@ -62,7 +62,7 @@ type hostsListCmd struct{}
 
 func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
-	return show(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
+	return callAndPrint(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
 		var rows [][]string
 		for _, h := range m.GetHosts() {
 			rows = append(rows, []string{

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
 type identityCmd struct {
@@ -54,7 +55,7 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	csr, err := key.Request()
+	csr, err := key.NewCSR()
 	if err != nil {
 		return err
 	}
@@ -75,8 +76,8 @@ func (cmd *identityCallerCmd) Run(c *invocation) error {
 
 // containsCaller reports whether dir contains the identity of the named caller.
 func containsCaller(dir, name string) bool {
-	f, err := credential.Open(dir)
-	return err == nil && strings.HasSuffix(f.ID(), "/caller/"+name)
+	creds, err := credential.Open(dir)
+	return err == nil && strings.HasSuffix(creds.ID(), "/caller/"+name)
 }
 
 type identityShowCmd struct {
@@ -85,20 +86,20 @@ type identityShowCmd struct {
 
 // Run prints the identity in a directory, and asks the control plane whether it is revoked.
 func (cmd *identityShowCmd) Run(c *invocation) error {
-	f, err := credential.Open(cmd.Dir)
+	creds, err := credential.Open(cmd.Dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revoked, detail := c.checkRevoked(f)
-	return c.out.printIdentity(f, cmd.Dir, revoked, detail)
+	revoked, detail := c.checkRevoked(creds)
+	return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
 }
 
-// revocationCheckTimeout limits checkRevoked, so that an identity can be shown during an outage.
+// revocationCheckTimeout is short so that `fairlead identity show` does not hang during an outage.
 const revocationCheckTimeout = 3 * time.Second
 
-// checkRevoked tests whether the identity in f is revoked by making an API call with it. If a server
-// answers, detail is that server's address. If none does, revoked is nil and detail is the error.
-func (c *invocation) checkRevoked(f *credential.Dir) (revoked *bool, detail string) {
+// checkRevoked makes an API call with creds to find out whether they are revoked. On success, detail
+// is the address of the server that answered. On failure, revoked is nil and detail is the error.
+func (c *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detail string) {
 	addresses, err := c.serverAddresses()
 	if err != nil {
 		return nil, err.Error()
@@ -106,7 +107,7 @@ func (c *invocation) checkRevoked(f *credential.Dir) (revoked *bool, detail stri
 	ctx, cancel := context.WithTimeout(c.ctx, revocationCheckTimeout)
 	defer cancel()
 	for _, address := range addresses {
-		transport := &http.Transport{TLSClientConfig: f.TLS("control"), ForceAttemptHTTP2: true}
+		transport := &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: true}
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
 		_, err = client.ListIdentities(ctx, connect.NewRequest(&fairleadv1.ListIdentitiesRequest{}))
 		transport.CloseIdleConnections()
@@ -129,25 +130,26 @@ func (c *invocation) serverAddresses() ([]string, error) {
 }
 
 func (p *printer) printIssuedIdentity(dir string) error {
-	f, err := credential.Open(dir)
+	creds, err := credential.Open(dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	revoked := false // just issued
-	return p.printIdentity(f, dir, &revoked, "")
+	return p.printIdentity(creds, dir, &revoked, "")
 }
 
-// printIdentity prints an identity's name, expiry and revocation status. If revoked is nil, detail
-// says why the status is unknown; otherwise it is the address of the server that was asked.
-func (p *printer) printIdentity(f *credential.Dir, dir string, revoked *bool, detail string) error {
+// printIdentity prints an identity's name, expiry and revocation status. revoked is nil if the status
+// is unknown. detail is the address of the server that was asked, or the reason that the check
+// failed.
+func (p *printer) printIdentity(creds *credential.Dir, dir string, revoked *bool, detail string) error {
 	if !p.isTable() {
-		all := map[string]any{"identity": f.ID(), "directory": dir, "expires": f.NotAfter(), "renewal": f.RenewAt(), "managed": f.Managed(), "revoked": revoked}
+		all := map[string]any{"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(), "renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": revoked}
 		if revoked == nil {
 			all["revokedUnknown"] = detail
 		}
 		return p.printValue(all)
 	}
-	p.line("identity %s in %s", f.ID(), dir)
+	p.line("identity %s in %s", creds.ID(), dir)
 	switch {
 	case revoked == nil:
 		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", detail)
@@ -156,19 +158,19 @@ func (p *printer) printIdentity(f *credential.Dir, dir string, revoked *bool, de
 	case detail != "":
 		p.line("revoked  no (checked with %s)", detail)
 	}
-	left := time.Until(f.NotAfter())
+	left := time.Until(creds.NotAfter())
 	if left > 0 {
-		p.line("expires  %s, in %s", f.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(left))
+		p.line("expires  %s, in %s", creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(left))
 	} else {
-		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", f.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
+		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
 	}
 	if revoked != nil && *revoked {
 		return nil // it cannot be renewed
 	}
-	if f.Managed() {
+	if creds.Managed() {
 		p.line("renewal  automatic, by the host that manages this directory")
 	} else {
-		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s", f.RenewAt().Local().Format("2006-01-02"), dir)
+		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s", creds.RenewAt().Local().Format("2006-01-02"), dir)
 	}
 	return nil
 }
@@ -180,25 +182,25 @@ type identityRenewCmd struct {
 
 // Run renews a certificate. It authenticates with that certificate, not as an operator.
 func (cmd *identityRenewCmd) Run(c *invocation) error {
-	f, err := credential.Open(cmd.Dir)
+	creds, err := credential.Open(cmd.Dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	if f.Managed() {
+	if creds.Managed() {
 		return errcode.New(errcode.Invalid, "", "cannot renew %s: it is managed by a host, which renews it automatically", cmd.Dir)
 	}
-	if cmd.IfDue && time.Now().Before(f.RenewAt()) {
-		revoked, detail := c.checkRevoked(f)
-		return c.out.printIdentity(f, cmd.Dir, revoked, detail)
+	if cmd.IfDue && time.Now().Before(creds.RenewAt()) {
+		revoked, detail := c.checkRevoked(creds)
+		return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
 	}
 	address, err := c.tlsAddress()
 	if err != nil {
 		return err
 	}
-	if err := c.checkReachable(f, address); err != nil {
+	if err := c.checkReachable(creds, address); err != nil {
 		return err
 	}
-	if err := credential.Renew(c.ctx, f, renewFunc(f, address)); err != nil {
+	if err := credential.Renew(c.ctx, creds, renewFunc(creds, address)); err != nil {
 		return err
 	}
 	return c.out.printIssuedIdentity(cmd.Dir)
@@ -209,7 +211,7 @@ func (c *invocation) dialAs(dir string) (*client, error) {
 	if dir == "" {
 		return c.dial()
 	}
-	f, err := credential.Open(dir)
+	creds, err := credential.Open(dir)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -217,10 +219,10 @@ func (c *invocation) dialAs(dir string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkReachable(f, address); err != nil {
+	if err := c.checkReachable(creds, address); err != nil {
 		return nil, err
 	}
-	return c.newClient(&http.Transport{TLSClientConfig: f.TLS("control")}, "https://"+address), nil
+	return c.newClient(&http.Transport{TLSClientConfig: creds.TLS("control")}, "https://"+address), nil
 }
 
 // tlsAddress returns the TCP address of the control plane's API.
@@ -235,19 +237,19 @@ func (c *invocation) tlsAddress() (string, error) {
 }
 
 // checkReachable verifies that a TLS connection to the control plane can be established.
-func (c *invocation) checkReachable(f *credential.Dir, address string) error {
-	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: f.TLS("control")}).DialContext(c.ctx, "tcp", address)
+func (c *invocation) checkReachable(creds *credential.Dir, address string) error {
+	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: creds.TLS("control")}).DialContext(c.ctx, "tcp", address)
 	if err != nil {
 		return &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
 	}
 	return probe.Close()
 }
 
-// renewFunc returns a function that renews f through the control plane at address.
-func renewFunc(f *credential.Dir, address string) credential.SignFunc {
+// renewFunc returns a function that renews creds through the control plane at address.
+func renewFunc(creds *credential.Dir, address string) credential.SignFunc {
 	return func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
 		// Valid and expired certificates are routed to different servers, and only gRPC works with both.
-		transport := &http.Transport{TLSClientConfig: f.TLS("control"), ForceAttemptHTTP2: true}
+		transport := &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: true}
 		defer transport.CloseIdleConnections()
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
 		resp, err := client.Renew(ctx, connect.NewRequest(&fairleadv1.RenewRequest{CsrPem: csr}))
@@ -256,4 +258,63 @@ func renewFunc(f *credential.Dir, address string) credential.SignFunc {
 		}
 		return resp.Msg.GetCertificatePem(), resp.Msg.GetBundlePem(), nil
 	}
+}
+
+type identityRevokeCmd struct {
+	Name   string `arg:"" help:"ROLE/NAME, where ROLE is host, gateway, service, operator, prober, relay, agent or caller (the default)."`
+	Reason string `name:"reason" placeholder:"TEXT" help:"Reason to record with the revocation."`
+}
+
+func (cmd *identityRevokeCmd) Run(c *invocation, cl *client) error {
+	m := &fairleadv1.RevokeIdentityRequest{Name: cmd.Name, Reason: cmd.Reason}
+	if role, name, ok := strings.Cut(cmd.Name, "/"); ok {
+		m.Role, m.Name = role, name
+	}
+	resp, err := cl.identity.RevokeIdentity(c.ctx, connect.NewRequest(m))
+	if err != nil {
+		return apiError(err)
+	}
+	if !c.out.isTable() {
+		return c.out.printValue(map[string]any{"identity": resp.Msg.GetIdentity(), "revoked": true})
+	}
+	c.out.line("%s is revoked. The name cannot be used again.", resp.Msg.GetIdentity())
+	switch identity.Role(m.GetRole()) {
+	case identity.Host:
+		c.out.line("Stop its processes, then run `fairlead hosts retire %s`. "+
+			"Until then, instances deployed with --handover exclusive are not replaced.", m.GetName())
+	case identity.Gateway:
+		c.out.line("To remove it from the cluster, run `fairlead gateways retire %s`.", m.GetName())
+	case identity.Operator:
+		c.out.line("The local socket still works, and the control plane keeps a valid credential in its data directory.")
+	default:
+		c.out.line("It can still connect to instances whose addresses it has cached.")
+	}
+	return nil
+}
+
+type identityListCmd struct{}
+
+func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListIdentitiesRequest{}
+	return callAndPrint(c, cl.identity.ListIdentities, req, func(m *fairleadv1.ListIdentitiesResponse) {
+		if len(m.GetIdentities()) == 0 {
+			c.out.line("No identities have been issued or revoked.")
+			return
+		}
+		var rows [][]string
+		for _, x := range m.GetIdentities() {
+			state := "issued"
+			if x.GetIssueCount() > 1 {
+				state = fmt.Sprintf("issued %d times", x.GetIssueCount())
+			}
+			if x.GetRevoked() != nil {
+				state = "revoked " + formatTimeToMinute(x.GetRevoked()) + " by " + cmp.Or(x.GetRevokedBy(), "unknown")
+				if x.GetReason() != "" {
+					state += ": " + x.GetReason()
+				}
+			}
+			rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), formatTimeToMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state})
+		}
+		c.out.printTable("IDENTITY ISSUED ISSUED-BY STATE", rows)
+	})
 }

@@ -14,7 +14,7 @@ type instancesCmd struct {
 
 func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListInstancesRequest{Service: cmd.Name}
-	return show(c, cl.ListInstances, req, func(m *fairleadv1.ListInstancesResponse) {
+	return callAndPrint(c, cl.ListInstances, req, func(m *fairleadv1.ListInstancesResponse) {
 		if !m.GetObserving() {
 			c.out.line("No data yet: the control plane is still starting. Try again shortly.")
 			return
@@ -26,12 +26,11 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		c.out.printTable("INSTANCE SLOT VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
 		c.out.printHealth(m.GetHealth())
-		c.out.printGuards(cmd.Name, m.GetGuards())
+		c.out.printFractionGuards(cmd.Name, m.GetGuards())
 	})
 }
 
-// signalsText shows how many of the expected health signals are being reported, and the age of the
-// latest report.
+// signalsText formats how many kinds of evidence are arriving, such as "2/3 reporting, last 1s ago".
 func signalsText(c *fairleadv1.Confidence) string {
 	switch {
 	case c == nil:
@@ -42,10 +41,10 @@ func signalsText(c *fairleadv1.Confidence) string {
 	return fmt.Sprintf("%d/%d reporting, last %s ago", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
 }
 
-// explainInstance prints an instance's health state and the health signals that led to it.
+// explainInstance prints an instance's verdict and the evidence that led to it.
 func (c *invocation) explainInstance(cl *client, service, instance string) error {
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
-	return show(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
+	return callAndPrint(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
 		i := m.GetInstance()
 		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
 		c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
@@ -56,21 +55,20 @@ func (c *invocation) explainInstance(cl *client, service, instance string) error
 			c.out.line("requests  %s", requestStatsText(s))
 		}
 		c.out.line("next      %s", m.GetNext())
-		c.out.printGuards(m.GetService(), m.GetGuards())
+		c.out.printFractionGuards(m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
 			c.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))
 		}
 	})
 }
 
-// versionCounter shortens a route or endpoint version for display, to the counter after its last
-// slash.
+// versionCounter returns the counter at the end of a version, such as "11" for "7f/3/11".
 func versionCounter(v string) string { return v[strings.LastIndex(v, "/")+1:] }
 
 // viewSubscribersText lists the clients of a service's endpoints as up to date, outdated or denied.
-func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
+func viewSubscribersText(subscribers []*fairleadv1.ViewSubscriber) string {
 	var current, outdated, denied []string
-	for _, h := range all {
+	for _, h := range subscribers {
 		text := h.GetSubscriber()
 		if !h.GetConnected() {
 			text += " (not connected)"

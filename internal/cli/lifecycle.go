@@ -10,7 +10,7 @@ type scaleCmd struct {
 
 func (cmd *scaleCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances}
-	return submit(c, cl, cl.ScaleService, req, operation{service: cmd.Name, verb: "scale", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.ScaleService, req, operation{service: cmd.Name, verb: "scale", wait: cmd.waitFlags})
 }
 
 type restartCmd struct {
@@ -20,7 +20,7 @@ type restartCmd struct {
 
 func (cmd *restartCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RestartServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.RestartService, req, operation{service: cmd.Name, verb: "restart", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.RestartService, req, operation{service: cmd.Name, verb: "restart", wait: cmd.waitFlags})
 }
 
 type deleteCmd struct {
@@ -32,10 +32,10 @@ type deleteCmd struct {
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	if cmd.Revision != "" {
 		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
-		return show(c, cl.DeleteRevision, req, func(*fairleadv1.DeleteRevisionResponse) {
+		return callAndPrint(c, cl.DeleteRevision, req, func(*fairleadv1.DeleteRevisionResponse) {
 			c.out.line("%s deleted", cmd.Revision)
 		})
 	}
 	req := &fairleadv1.DeleteServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.DeleteService, req, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.DeleteService, req, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags})
 }

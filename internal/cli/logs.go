@@ -28,9 +28,9 @@ func (cmd *logsCmd) Run(c *invocation) error {
 		return err
 	}
 	defer func() { cl.close() }()
-	r := &logReader{cmd: cmd, out: c.out, recent: map[string][]string{}}
+	r := &logReader{cmd: cmd, out: c.out, recentLines: map[string][]string{}}
 	for {
-		err := r.read(c.ctx, cl)
+		err := r.printStream(c.ctx, cl)
 		if c.ctx.Err() != nil && cmd.Follow { // Ctrl-C is the normal way to stop following
 			return nil
 		}
@@ -50,7 +50,7 @@ func (cmd *logsCmd) Run(c *invocation) error {
 		}
 		cl.close()
 		cl = next
-		r.markResumed()
+		r.recordReconnect()
 	}
 }
 
@@ -67,38 +67,37 @@ func (c *invocation) reconnectWithin(d time.Duration) *client {
 type logReader struct {
 	cmd            *logsCmd
 	out            *printer
-	last           string    // instance whose lines were printed last
+	lastInstance   string    // instance whose lines were printed last
 	disconnectedAt time.Time // zero while lines are arriving
-	// recent holds the last lines printed, keyed by instance ID.
-	recent map[string][]string
+	// recentLines holds the last lines printed, keyed by instance ID.
+	recentLines map[string][]string
 	// resumed is the set of instances whose next batch may repeat printed lines.
 	resumed map[string]bool
 }
 
-// resumeLines is the total number of past log lines requested after a reconnect, to recover those
-// that were missed. It is small enough for a host to send them in one batch.
+// resumeLines is how many past lines are requested after a reconnect, to recover missed output. It is
+// divided among the instances, and is small enough for a host to send in one batch.
 const resumeLines = 200
 
-// markResumed records a reconnect, so that each instance's next lines are checked for duplicates.
-func (r *logReader) markResumed() {
+// recordReconnect records a reconnect, so that each instance's next lines are checked for duplicates.
+func (r *logReader) recordReconnect() {
 	r.resumed = map[string]bool{}
-	for id := range r.recent {
+	for id := range r.recentLines {
 		r.resumed[id] = true
 	}
 }
 
-// tail returns the number of lines to request per instance.
-func (r *logReader) tail() int32 {
+func (r *logReader) linesToRequest() int32 {
 	if r.resumed == nil {
 		return r.cmd.Tail
 	}
-	return int32(max(resumeLines/max(len(r.recent), 1), 10))
+	return int32(max(resumeLines/max(len(r.recentLines), 1), 10))
 }
 
-// read prints one log stream. With --follow, the end of the stream is an error.
-func (r *logReader) read(ctx context.Context, cl *client) error {
+// printStream prints one log stream. With --follow, the end of the stream is an error.
+func (r *logReader) printStream(ctx context.Context, cl *client) error {
 	s, err := cl.StreamLogs(ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{
-		Service: r.cmd.Name, Instance: r.cmd.Instance, Follow: r.cmd.Follow, TailLines: r.tail(),
+		Service: r.cmd.Name, Instance: r.cmd.Instance, Follow: r.cmd.Follow, TailLines: r.linesToRequest(),
 		Revision: r.cmd.Revision,
 	}))
 	if err != nil {
@@ -129,8 +128,8 @@ func (r *logReader) print(entries []*fairleadv1.LogEntry) error {
 		return r.out.printProto(&fairleadv1.StreamLogsResponse{Entries: entries})
 	}
 	for _, e := range entries {
-		if e.GetInstance() != r.last && r.cmd.Instance == "" {
-			r.last = e.GetInstance()
+		if e.GetInstance() != r.lastInstance && r.cmd.Instance == "" {
+			r.lastInstance = e.GetInstance()
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
 		}
 		text := e.GetText()
@@ -147,7 +146,7 @@ func (r *logReader) dropDuplicates(entries []*fairleadv1.LogEntry) []*fairleadv1
 	drop := map[string]int{} // duplicate lines per instance
 	for id, lines := range linesByInstance(entries) {
 		if r.resumed[id] {
-			drop[id] = overlap(r.recent[id], lines)
+			drop[id] = countDuplicateLines(r.recentLines[id], lines)
 			delete(r.resumed, id)
 		}
 	}
@@ -160,8 +159,8 @@ func (r *logReader) dropDuplicates(entries []*fairleadv1.LogEntry) []*fairleadv1
 		}
 		out = append(out, e)
 		if r.cmd.Follow {
-			r.recent[id] = append(r.recent[id], e.GetText())
-			r.recent[id] = r.recent[id][max(0, len(r.recent[id])-resumeLines):]
+			r.recentLines[id] = append(r.recentLines[id], e.GetText())
+			r.recentLines[id] = r.recentLines[id][max(0, len(r.recentLines[id])-resumeLines):]
 		}
 	}
 	return out
@@ -175,14 +174,13 @@ func linesByInstance(entries []*fairleadv1.LogEntry) map[string][]string {
 	return out
 }
 
-// overlap returns how many leading lines of next to skip because they were already printed. seen
-// holds the last lines printed. It finds the longest suffix of seen that occurs in next, and skips to
-// the end of its first occurrence, so that no new line is lost.
-func overlap(seen, next []string) int {
+// countDuplicateLines returns how many leading lines of received are duplicates, given the lines last printed.
+func countDuplicateLines(printed, received []string) int {
+	// Find the longest suffix of printed in received. Use its first match, so no new line is lost.
 	best, drop := 0, 0
-	for end := 1; end <= len(next); end++ {
-		n := min(end, len(seen))
-		for n > best && !slices.Equal(seen[len(seen)-n:], next[end-n:end]) {
+	for end := 1; end <= len(received); end++ {
+		n := min(end, len(printed))
+		for n > best && !slices.Equal(printed[len(printed)-n:], received[end-n:end]) {
 			n--
 		}
 		if n > best {

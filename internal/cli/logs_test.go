@@ -21,7 +21,7 @@ func TestOverlap_CountsRepeatedLines(t *testing.T) {
 		"nothing seen":          {"", "a b", 0},
 		"empty batch":           {"a b", "", 0},
 	} {
-		if got := overlap(strings.Fields(c.seen), strings.Fields(c.next)); got != c.drop {
+		if got := countDuplicateLines(strings.Fields(c.seen), strings.Fields(c.next)); got != c.drop {
 			t.Errorf("%s: overlap = %d for %q after %q, want %d", name, got, c.next, c.seen, c.drop)
 		}
 	}

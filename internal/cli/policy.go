@@ -61,7 +61,8 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
 }
 
-// readYAML decodes a YAML file into m, rejecting unknown fields. kind and hint appear in errors.
+// readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of
+// document, such as "policy".
 func (c *invocation) readYAML(file, kind, hint string, m proto.Message) error {
 	text, _, err := fileFlag{file}.readBytes(c)
 	if err != nil {

@@ -30,7 +30,7 @@ func newPrinter(env Env, format string) *printer {
 	return &printer{Writer: env.Stdout, format: format, terminal: terminal, color: terminal && env.Getenv("NO_COLOR") == "" && env.Getenv("TERM") != "dumb"}
 }
 
-// isTable reports whether the output format is human-readable text.
+// isTable reports whether the output is human-readable text, rather than JSON or YAML.
 func (p *printer) isTable() bool { return p.format == "table" }
 
 // printProto writes m as JSON or YAML, including unset fields.

@@ -24,15 +24,15 @@ type waitFlags struct {
 // operation identifies a submitted change that a command waits for.
 type operation struct {
 	service    string
-	generation int32  // the version of the desired state that the change created
+	generation int32  // the service generation that the change created
 	verb       string // the command's name
 	tag        string // if set, print the URL of the revision with this tag
 	wait       waitFlags
 }
 
-// kind returns the type of operation to wait for, such as "scale". For commands such as deploy it
-// returns "", which means waiting for all the work that the change causes.
-func (op operation) kind() string {
+// sagaKind returns the kind of saga to wait for, such as "scale". An empty result means all the work for
+// op's generation, as for a deploy.
+func (op operation) sagaKind() string {
 	switch op.verb {
 	case "scale", "restart", "traffic", "pause", "resume", "abort":
 		return op.verb
@@ -48,7 +48,7 @@ func (c *invocation) waitFor(cl *client, op operation) error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, op.wait.Wait)
 	defer cancel()
-	p := c.newProgress()
+	p := c.newProgressPrinter()
 	var connErr error
 	warned := false
 	for ctx.Err() == nil {
@@ -64,8 +64,8 @@ func (c *invocation) waitFor(cl *client, op operation) error {
 		}
 		if !warned {
 			warned = true
-			p.clear()
-			p.err.line("lost connection to the API; reconnecting")
+			p.clearLine()
+			p.stderr.line("lost connection to the API; reconnecting")
 		}
 		connErr = err
 		retry.Sleep(ctx, reconnectDelay)
@@ -74,7 +74,7 @@ func (c *invocation) waitFor(cl *client, op operation) error {
 			defer cl.close()
 		}
 	}
-	p.clear()
+	p.clearLine()
 	if c.ctx.Err() != nil {
 		return fmt.Errorf("interrupted; the %s operation continues in the background (see `fairlead status %s`)", op.verb, op.service)
 	}
@@ -124,18 +124,18 @@ func (c *invocation) reconnect(ctx context.Context) *client {
 const reconnectDelay = 200 * time.Millisecond
 
 // watch streams progress over one connection and returns the operation's result.
-func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *progress) (*fairleadv1.DeploymentResult, error) {
-	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.kind()}))
+func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *progressPrinter) (*fairleadv1.DeploymentResult, error) {
+	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.sagaKind()}))
 	if err != nil {
 		return nil, err
 	}
 	defer s.Close()
 	for s.Receive() {
 		for _, step := range s.Msg().GetSteps() {
-			p.step(step)
+			p.printStep(step)
 		}
 		if result := s.Msg().GetResult(); result != nil {
-			p.clear()
+			p.clearLine()
 			return result, nil
 		}
 	}
@@ -146,26 +146,26 @@ func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *pro
 	return nil, &unreachableError{errors.New("the API server closed the stream")}
 }
 
-// progress prints a line for each finished step. On a terminal, it also shows the running step on a
+// progressPrinter prints a line for each finished step. On a terminal, it also shows the running step on a
 // line that is updated in place.
-type progress struct {
+type progressPrinter struct {
 	out         *printer
-	err         *printer
+	stderr      *printer
 	shown       map[string]bool // keyed by attempt/step/state
 	lineOpen    bool            // the last line is temporary and must be cleared
 	currentStep string          // the running step and its message
 }
 
-func (c *invocation) newProgress() *progress {
-	p := &progress{out: c.out, err: &printer{Writer: c.env.Stderr}, shown: map[string]bool{}}
+func (c *invocation) newProgressPrinter() *progressPrinter {
+	p := &progressPrinter{out: c.out, stderr: &printer{Writer: c.env.Stderr}, shown: map[string]bool{}}
 	if !c.out.isTable() { // keep stdout machine-readable
-		p.out = p.err
+		p.out = p.stderr
 	}
 	return p
 }
 
-// step prints a rollout step's status, unless it was already printed.
-func (p *progress) step(s *fairleadv1.StepProgress) {
+// printStep prints a rollout step's status, unless it was already printed.
+func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 	sanitizeFields(s)
 	key := fmt.Sprintf("%d/%s/%s", s.GetAttempt(), s.GetStep(), s.GetState())
 	if s.GetState() == "running" || s.GetState() == "waiting" {
@@ -173,7 +173,7 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 	}
 	if s.GetState() == "running" {
 		if p.out.terminal {
-			p.clear()
+			p.clearLine()
 			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
 			p.lineOpen = true
 		}
@@ -183,7 +183,7 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 		return
 	}
 	p.shown[key] = true
-	p.clear()
+	p.clearLine()
 	state, text := p.out.colorize(green, "ok"), s.GetText()
 	switch s.GetState() {
 	case "done":
@@ -199,8 +199,8 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 	p.out.line("%s", strings.TrimRight(fmt.Sprintf("%-10s %s%s  %s", s.GetStep(), state, took, text), " "))
 }
 
-// clear erases the temporary line that shows the running step.
-func (p *progress) clear() {
+// clearLine erases the temporary line that shows the running step.
+func (p *progressPrinter) clearLine() {
 	if p.lineOpen {
 		fmt.Fprint(p.out, "\r\x1b[K")
 		p.lineOpen = false
@@ -271,8 +271,7 @@ func (c *invocation) printURL(cl *client, op operation, url string) {
 	}
 }
 
-// printFailure prints the failed step, the cause, recent output, the serving revision and the next
-// retry.
+// printFailure explains a failed operation on standard error.
 func (c *invocation) printFailure(op operation, result *fairleadv1.DeploymentResult) {
 	err := &printer{Writer: c.env.Stderr}
 	subject := op.verb + " of " + op.service

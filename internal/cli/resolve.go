@@ -32,7 +32,7 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 	if cmd.Wait > 0 {
 		req.Wait = durationpb.New(cmd.Wait)
 	}
-	return show(c, cl.resolve.Resolve, req, c.out.printView)
+	return callAndPrint(c, cl.resolve.Resolve, req, c.out.printView)
 }
 
 // printView prints a service's endpoints and routing settings.
@@ -68,7 +68,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	}
 	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
-			p.line("%s     ignoring health in %s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneText(k), k.GetGroup(), k.GetInRotation(), k.GetCounted())
+			p.line("%s     ignoring health in %s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneText(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
 		}
 	}
 	if m.GetNackReason() != "" {
@@ -79,7 +79,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	}
 	var rows [][]string
 	for _, e := range m.GetEndpoints() {
-		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthKnownText(e), e.GetRevision()})
+		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthDataText(e), e.GetRevision()})
 	}
 	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
 }
@@ -96,14 +96,14 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 	return fmt.Sprintf("from %s; control plane unreachable for %s", m.GetSource(), age)
 }
 
-func zoneText(k *fairleadv1.ZoneStatus) string {
-	if k.GetZone() == "" {
+func zoneText(zone string) string {
+	if zone == "" {
 		return "zones with too few instances to count separately"
 	}
-	return "zone " + k.GetZone()
+	return "zone " + zone
 }
 
-// weightText formats an endpoint's weight as a percentage, or says why it receives no traffic.
+// weightText formats an endpoint's weight as a percentage, or the reason that it gets no traffic.
 func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
@@ -116,8 +116,8 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	return formatPercent(float64(e.GetWeight()) / 1000)
 }
 
-// healthKnownText says whether an endpoint's health data is "available" or "missing".
-func healthKnownText(e *fairleadv1.ResolvedEndpoint) string {
+// healthDataText returns "missing" if an endpoint has no health data, and "available" otherwise.
+func healthDataText(e *fairleadv1.ResolvedEndpoint) string {
 	if e.GetHealthUnknown() {
 		return "missing"
 	}

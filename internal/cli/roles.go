@@ -46,7 +46,7 @@ type regionName string
 
 // Validate rejects a non-empty region name that is not a DNS label.
 func (r regionName) Validate() error {
-	if r != "" && !naming.IsLabel(string(r)) {
+	if r != "" && !naming.IsDNSLabel(string(r)) {
 		return fmt.Errorf("invalid region %q: use up to 63 lowercase letters, digits and hyphens", r)
 	}
 	return nil
@@ -74,8 +74,8 @@ type storeFlag struct {
 	Store string `name:"store" env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL database for cluster state, as postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
 }
 
-// roleError wraps a server's error so that it exits with ExitUnreachable if a dependency is down.
-func roleError(err error) error {
+// wrapUnavailable wraps an Unavailable error so that the command exits with ExitUnreachable.
+func wrapUnavailable(err error) error {
 	if errcode.CodeOf(err) == errcode.Unavailable {
 		return &unreachableError{err}
 	}
@@ -113,8 +113,8 @@ type upCmd struct {
 }
 
 func (cmd *upCmd) Run(c *invocation) error {
-	return roleError(c.env.Roles.Up(c.ctx, options.Up{
-		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifacts: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
+		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -128,20 +128,20 @@ type controlCmd struct {
 	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
 	Bucket    string `name:"bucket" placeholder:"DIR" help:"Artifact directory, shared by all replicas. Default: bucket/ in the data directory."`
 	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways. Default: the listen address."`
-	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. All members must rejoin with new tokens."`
+	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
 	Ops       string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	logFlags
 }
 
 func (cmd *controlCmd) Run(c *invocation) error {
-	return roleError(c.env.Roles.Control(c.ctx, options.Control{
+	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifacts: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 
 type joinFlags struct {
-	Name      string   `name:"name" required:"" help:"Name of this cluster member."`
+	Name      string   `name:"name" required:"" help:"Name that identifies this process in the cluster."`
 	Control   []string `name:"control" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
 	Token     string   `name:"token" env:"FAIRLEAD_TOKEN" help:"Join token. Needed only on first start."`
 	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`

@@ -9,7 +9,7 @@ type abortCmd struct {
 
 func (cmd *abortCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.AbortServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.AbortService, req, operation{service: cmd.Name, verb: "abort", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.AbortService, req, operation{service: cmd.Name, verb: "abort", wait: cmd.waitFlags})
 }
 
 type rolloutPauseCmd struct {
@@ -19,7 +19,7 @@ type rolloutPauseCmd struct {
 
 func (cmd *rolloutPauseCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.PauseServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.PauseService, req, operation{service: cmd.Name, verb: "pause", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.PauseService, req, operation{service: cmd.Name, verb: "pause", wait: cmd.waitFlags})
 }
 
 type rolloutResumeCmd struct {
@@ -29,7 +29,7 @@ type rolloutResumeCmd struct {
 
 func (cmd *rolloutResumeCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ResumeServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.ResumeService, req, operation{service: cmd.Name, verb: "resume", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.ResumeService, req, operation{service: cmd.Name, verb: "resume", wait: cmd.waitFlags})
 }
 
 type rolloutHistoryCmd struct {
@@ -38,7 +38,7 @@ type rolloutHistoryCmd struct {
 
 func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
-	return show(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
+	return callAndPrint(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
 		c.out.printRevisions(m.GetRevisions())
 	})
 }
@@ -50,5 +50,5 @@ type retryCmd struct {
 
 func (cmd *retryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
-	return submit(c, cl, cl.RetryService, req, operation{service: cmd.Name, verb: "retry", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.RetryService, req, operation{service: cmd.Name, verb: "retry", wait: cmd.waitFlags})
 }

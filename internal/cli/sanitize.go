@@ -54,10 +54,9 @@ func sanitizeKeepColor(text string) string {
 	return out.String() + sanitize(text[from:]) + "\x1b[0m"
 }
 
-// sanitizeFields sanitizes every string in m, in place.
-func sanitizeFields(m proto.Message) { sanitizeMessage(m.ProtoReflect()) }
-
-func sanitizeMessage(m protoreflect.Message) {
+// sanitizeFields escapes the control characters in the string fields of msg, in place.
+func sanitizeFields(msg proto.Message) {
+	m := msg.ProtoReflect()
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.IsList():
@@ -82,14 +81,14 @@ func sanitizeMessage(m protoreflect.Message) {
 	})
 }
 
-// sanitizeValue escapes the control characters in v, a value of field f. For a string, it returns the
-// escaped copy and true. Otherwise it returns v and false; a message is escaped in place.
-func sanitizeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) (protoreflect.Value, bool) {
+// sanitizeValue escapes the control characters in v, a value of field f. A string is returned as an
+// escaped copy. A nested message is modified in place.
+func sanitizeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) (escaped protoreflect.Value, isString bool) {
 	switch f.Kind() {
 	case protoreflect.StringKind:
 		return protoreflect.ValueOfString(sanitize(v.String())), true
 	case protoreflect.MessageKind:
-		sanitizeMessage(v.Message())
+		sanitizeFields(v.Message().Interface())
 	}
 	return v, false
 }

@@ -151,7 +151,7 @@ type fakeServer struct {
 	lag            time.Duration
 	lostSeconds    int // seconds of evidence missing from a replay
 	differences    []inventory.Difference
-	guards         []engine.GuardState
+	guards         []engine.FractionGuardStatus
 	written        chan struct{} // closed when a log line is added
 	leadershipLost chan struct{} // each send fails one log stream
 	emitted        chan struct{} // receives a value per log line sent
@@ -174,7 +174,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 		return nil, err
 	}
 	p.views = viewstream.New(viewstream.Config{})
-	p.views.Views.Begin(p.Epoch())
+	p.views.Views.BeginTerm(p.Epoch())
 	p.config = api.Config{
 		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
@@ -245,10 +245,10 @@ func (fakeGateways) States() []routing.GatewayState {
 	return []routing.GatewayState{{Name: "gw", Connected: true, PublicAddress: "127.0.0.1:8080", HostAddress: "127.0.0.1:7702"}}
 }
 
-func (p *fakeServer) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
+func (p *fakeServer) DiffSources() ([]inventory.ScopeStatus, []inventory.Difference, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return []inventory.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
+	return []inventory.ScopeStatus{{Source: registry.Host, Scope: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
 }
 
 // ReplayContract reports a regression if the error rate threshold is 10% or less.
@@ -258,8 +258,8 @@ func (p *fakeServer) ReplayContract(_ context.Context, _ string, c eligibility.C
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := engine.ReplayResult{Lost: p.lostSeconds, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
-	t.Removals = append(t.Removals, engine.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingRequests, Reason: "a third of requests fail", AlsoCurrent: c.ErrorRateThreshold > 100})
+	t := engine.ReplayResult{MissingSeconds: p.lostSeconds, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, RecordedChanges: 2, ReproducedChanges: 2}
+	t.Ejections = append(t.Ejections, engine.ReplayedEjection{Instance: "i1", At: t.To, Rule: eligibility.FailingRequests, Reason: "a third of requests fail", UnderBothContracts: c.ErrorRateThreshold > 100})
 	return t, nil
 }
 
@@ -269,7 +269,7 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	defer p.mu.Unlock()
 	for _, i := range p.instances {
 		if i.Service == name {
-			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, Declared: eligibility.Default().Profile, InstanceStatus: evaluate.InstanceStatus{
+			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, EnabledSignals: eligibility.DefaultContract().Profile, InstanceStatus: evaluate.InstanceStatus{
 				Confidence: eligibility.Confidence{Fresh: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
 				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
 				Verdict:    view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,
@@ -280,23 +280,23 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	return out, true
 }
 
-func (p *fakeServer) CapabilityMismatches(string) []engine.ProfileMismatch { return nil }
+func (p *fakeServer) SignalMismatches(string) []engine.SignalMismatch { return nil }
 
-func (p *fakeServer) Guards(string) []engine.GuardState {
+func (p *fakeServer) FractionGuards(string) []engine.FractionGuardStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.guards)
 }
 
-// DecideGuard applies the decision to every tripped guard.
-func (p *fakeServer) DecideGuard(_ context.Context, name string, d engine.GuardDecision) ([]engine.GuardState, error) {
+// DecideEjections applies the decision to every tripped guard.
+func (p *fakeServer) DecideEjections(_ context.Context, name string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.guards) == 0 {
-		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists tripped guards", "service %s has no tripped fraction guard", name)
+		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists tripped guards", "no ejections of service %s await approval", name)
 	}
 	for i := range p.guards {
-		p.guards[i].Decision, p.guards[i].By = d.Decision, d.By
+		p.guards[i].Decision, p.guards[i].DecidedBy = d.Decision, d.By
 	}
 	return slices.Clone(p.guards), nil
 }
@@ -304,8 +304,8 @@ func (p *fakeServer) DecideGuard(_ context.Context, name string, d engine.GuardD
 // Probers returns a healthy, a suspect and an unreachable prober.
 func (p *fakeServer) Probers() (all []scheduler.ProberState, unprobed int, observing bool) {
 	return []scheduler.ProberState{
-		{Name: "p1", Zone: "a", Connected: true, Targets: 12, Assignment: 7},
-		{Name: "p2", Zone: "a", Connected: true, Targets: 12, CrossZone: 3, Assignment: 7, SuspectSince: time.Unix(1_700_000_000, 0), SuspectReason: "9 of 12 recently probed targets failed"},
+		{Name: "p1", Zone: "a", Connected: true, Targets: 12, AssignmentVersion: 7},
+		{Name: "p2", Zone: "a", Connected: true, Targets: 12, CrossZone: 3, AssignmentVersion: 7, SuspectSince: time.Unix(1_700_000_000, 0), SuspectReason: "9 of 12 recently probed targets failed"},
 		{Name: "p3", Zone: "b", Unreachable: true, SinceLastSeen: 40 * time.Second},
 	}, 2, true
 }
@@ -437,7 +437,7 @@ func updatedCatalog(d service.Desired, c service.Catalog, latest string) service
 		c.Traffic = []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}}
 	}
 	if primary != "" && primary != service.Primary(c.Traffic) {
-		c.Earlier = append([]service.PastPrimary{{Revision: primary, Ended: time.Now()}}, c.Earlier...)
+		c.PastPrimaries = append([]service.PastPrimary{{Revision: primary, Ended: time.Now()}}, c.PastPrimaries...)
 		c.Warm, c.WarmUntil = primary, time.Now().Add(time.Minute)
 	}
 	return c
@@ -478,12 +478,12 @@ func (p *fakeServer) put(kind, name string, value any) error {
 	if err != nil {
 		return err
 	}
-	_, err = p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
+	_, err = p.store.Apply(context.Background(), store.Transaction{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
 	return err
 }
 
 func (p *fakeServer) remove(kind, name string) error {
-	_, err := p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}})
+	_, err := p.store.Apply(context.Background(), store.Transaction{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}})
 	return err
 }
 
@@ -528,20 +528,20 @@ func (p *fakeServer) do(args []string) error {
 	case "eject": // SERVICE INSTANCE
 		x := history.Record{
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingRequests,
-			From: eligibility.Eligible, Reason: "a third of requests fail", Row: registry.Instance{Handle: 1},
+			From: eligibility.Eligible, Reason: "a third of requests fail", Registration: registry.Instance{Handle: 1},
 		}
 		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
 	case "trip-guard": // GROUP MODE
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.guards = append(p.guards, engine.GuardState{
-			TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, Served: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
+		p.guards = append(p.guards, engine.FractionGuardStatus{
+			ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, NumServing: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
 		})
 		return nil
 	case "add-difference": // SERVICE INSTANCE
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], Kind: inventory.UnconfirmedRemoval, SourceValue: "-", RegistryValue: "registered"})
+		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Scope: "h1", Service: args[1], Instance: args[2], Kind: inventory.UnconfirmedRemoval, SourceValue: "-", RegistryValue: "registered"})
 		return nil
 	case "set-lag": // DURATION since the host's last report
 		p.mu.Lock()

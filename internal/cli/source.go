@@ -12,8 +12,8 @@ import (
 // sourceDiffCmd checks that discovery matches the deployed, self-registered and static instances.
 type sourceDiffCmd struct{}
 
-// Run compares the instances that service discovery knows with those that hosts, self-registration
-// and static lists report. It prints the differences, and exits with ExitFailed unless all match.
+// Run prints the differences between discovery's instances and those that the sources report. It
+// exits with ExitFailed if there are any, or if a source could not be checked.
 func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 	if err != nil {
@@ -89,7 +89,7 @@ func (cmd *staticDeleteCmd) Run(c *invocation, cl *client) error {
 }
 
 func (c *invocation) setStaticService(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
-	return show(c, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
+	return callAndPrint(c, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
 		if len(req.GetEndpoints()) == 0 {
 			c.out.line("Deleted static service %s.", req.GetService())
 			return
@@ -102,14 +102,14 @@ type staticListCmd struct{}
 
 func (cmd *staticListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListStaticServicesRequest{}
-	return show(c, cl.ListStaticServices, req, func(m *fairleadv1.ListStaticServicesResponse) {
+	return callAndPrint(c, cl.ListStaticServices, req, func(m *fairleadv1.ListStaticServicesResponse) {
 		c.out.printStaticServices(m.GetServices()...)
 	})
 }
 
-func (p *printer) printStaticServices(all ...*fairleadv1.StaticService) {
+func (p *printer) printStaticServices(services ...*fairleadv1.StaticService) {
 	var rows [][]string
-	for _, x := range all {
+	for _, x := range services {
 		for _, e := range x.GetEndpoints() {
 			rows = append(rows, []string{x.GetService(), e.GetAddress(), orDash(e.GetZone()), e.GetId()})
 		}

@@ -28,9 +28,9 @@ type sourceRegisterCmd struct {
 }
 
 const (
-	renewInterval     = 10 * time.Second
-	renewRetryDelay   = 2 * time.Second
-	deregisterTimeout = 5 * time.Second
+	leaseRenewInterval = 10 * time.Second
+	leaseRetryDelay    = 2 * time.Second
+	deregisterTimeout  = 5 * time.Second
 )
 
 // Run registers the instance, renews its lease until interrupted, and then deregisters it.
@@ -62,8 +62,8 @@ func (cmd *sourceRegisterCmd) Run(c *invocation) error {
 	return c.keepRegistered(cl, registered.Msg.GetInstance())
 }
 
-// serveChallenge serves the challenge in m at the instance's address, to prove ownership of that
-// address. It uses a file in --webroot, or else a temporary HTTP server, until cleanup is called.
+// serveChallenge proves ownership of the instance's address by serving the challenge in m there. It
+// writes a file under --webroot if that is set, and otherwise starts a temporary HTTP server.
 func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cleanup func() error, err error) {
 	if cmd.Webroot != "" {
 		file := filepath.Join(cmd.Webroot, filepath.FromSlash(m.GetPath()))
@@ -99,14 +99,14 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 
 // keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
 func (c *invocation) keepRegistered(cl *client, id string) error {
-	wait := renewInterval
+	wait := leaseRenewInterval
 	for retry.Sleep(c.ctx, wait) {
 		_, err := cl.registry.RenewLease(c.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
 		switch {
 		case err == nil:
-			wait = renewInterval
+			wait = leaseRenewInterval
 		case c.ctx.Err() != nil || isRetryable(err): // the control plane resets every lease's TTL after an outage
-			wait = renewRetryDelay
+			wait = leaseRetryDelay
 		default:
 			return apiError(err)
 		}

@@ -18,7 +18,7 @@ type statusCmd struct {
 }
 
 func (cmd *statusCmd) Run(c *invocation, cl *client) error {
-	return show(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.printStatus)
+	return callAndPrint(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.printStatus)
 }
 
 func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
@@ -40,7 +40,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
 	if s.GetPinned() {
-		p.line("pinned         New revisions get no traffic. To unpin: fairlead traffic %s LATEST=100", s.GetService())
+		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
 	}
 	if s.GetWarm() != "" {
 		p.line("warm           %s keeps running until %s for instant rollback", s.GetWarm(), formatTime(s.GetWarmUntil()))
@@ -71,15 +71,19 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	for _, a := range s.GetAlerts() {
 		p.line("%s          %s", p.colorize(red, "alert"), alertText(a))
 	}
-	p.line("")
-	p.printRevisions(s.GetRevisions())
-	p.line("")
-	p.printInstances(s.GetInstances())
+	if len(s.GetRevisions()) > 0 {
+		p.line("")
+		p.printRevisions(s.GetRevisions())
+	}
+	if len(s.GetInstances()) > 0 {
+		p.line("")
+		p.printInstances(s.GetInstances())
+	}
 }
 
-func trafficText(all []*fairleadv1.TrafficStatus) string {
+func trafficText(shares []*fairleadv1.TrafficStatus) string {
 	var out []string
-	for _, t := range all {
+	for _, t := range shares {
 		text := fmt.Sprintf("%s %d%%", t.GetRevision(), t.GetPercent())
 		if t.GetTag() != "" {
 			text += " (tag " + t.GetTag() + ")"
@@ -126,10 +130,9 @@ func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
 	return g.GetName() + " for " + durationText(g.GetLastSeenAge())
 }
 
-// printMissingCredits prints how many credits (permits for one concurrent request to an instance) are
-// unusable because they are reserved for unreachable gateways.
-func (p *printer) printMissingCredits(all []*fairleadv1.MissingCredits) {
-	for _, m := range all {
+// printMissingCredits warns about credits that are unusable because unreachable gateways hold them.
+func (p *printer) printMissingCredits(missing []*fairleadv1.MissingCredits) {
+	for _, m := range missing {
 		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
 		if m.GetGatewayConnected() {
 			text += "is connected to the control plane but not to the service's hosts"
@@ -167,9 +170,9 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	}
 }
 
-func (p *printer) printRevisions(all []*fairleadv1.RevisionStatus) {
+func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
 	var rows [][]string
-	for _, r := range all {
+	for _, r := range revisions {
 		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
 	p.printTable("REVISION STATE CREATED DIGEST REASON", rows)
@@ -184,9 +187,9 @@ func shortDigest(digest string) string {
 	return hex[:12]
 }
 
-func (p *printer) printInstances(all []*fairleadv1.InstanceStatus) {
+func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus) {
 	var rows [][]string
-	for _, i := range all {
+	for _, i := range instances {
 		detail := i.GetDetail()
 		if !strings.Contains(detail, i.GetExitStatus()) {
 			detail = strings.TrimPrefix(detail+"; "+i.GetExitStatus(), "; ")

@@ -43,14 +43,20 @@ warning        capacity for 3 of 200 concurrent requests is reserved for gateway
 warning        capacity for 30 of 200 concurrent requests is reserved for gateway gw-b, which is unreachable; if it is permanently down, run: fairlead gateways retire gw-b
 last change    scale, attempt 1: done
 
-REVISION  STATE  CREATED  DIGEST  REASON
-
 INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  VERDICT  DETAIL
 i1        shop-00001.0  unreachable   0    0         h1/a                live 40s ago, when host h1 was last seen
 i2        shop-00001.1  live,leaving  0    0         h2/a                
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("-want +got\n%s", diff)
+	}
+}
+
+func TestStatus_OmitsEmptyTables(t *testing.T) {
+	var out strings.Builder
+	(&printer{Writer: &out, format: "table"}).printStatus(&fairleadv1.GetStatusResponse{Service: "shop"})
+	if got := out.String(); strings.Contains(got, "INSTANCE") || strings.Contains(got, "REVISION") {
+		t.Errorf("status has a table header without rows:\n%s", got)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 
 type trafficCmd struct {
 	Name   string   `arg:"" noun:"service" help:"Name of the service."`
-	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, totalling 100. LATEST tracks the newest revision. Omit to keep the current split."`
+	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, totalling 100. LATEST stands for the newest revision, so LATEST=100 sends all traffic to each new deploy. Omit to keep the current split."`
 	Tag    []string `name:"tag" sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision; TAG- removes the tag. May be repeated."`
 	waitFlags
 }
@@ -41,7 +41,7 @@ func (cmd *trafficCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	return submit(c, cl, cl.SetTraffic, req, operation{service: cmd.Name, verb: "traffic", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.SetTraffic, req, operation{service: cmd.Name, verb: "traffic", wait: cmd.waitFlags})
 }
 
 // parseTrafficTarget parses REVISION=PERCENT, with an optional percent sign.
@@ -49,7 +49,7 @@ func parseTrafficTarget(s string) (*fairleadv1.TrafficTarget, error) {
 	revision, percent, ok := strings.Cut(s, "=")
 	n, err := strconv.Atoi(strings.TrimSuffix(percent, "%"))
 	if !ok || revision == "" || err != nil {
-		return nil, errcode.New(errcode.Invalid, "use REVISION=PERCENT, such as LATEST=100", "invalid traffic target %q", s)
+		return nil, errcode.New(errcode.Invalid, "use REVISION=PERCENT; for example, LATEST=100 sends all traffic to the latest revision", "invalid traffic target %q", s)
 	}
 	return &fairleadv1.TrafficTarget{Revision: revision, Percent: int32(min(max(n, -1), 101))}, nil
 }
@@ -61,8 +61,7 @@ type rollbackCmd struct {
 	waitFlags
 }
 
-// Run asks the server which revision a rollback would restore, and prints it. Unless --dry-run is
-// set, it then rolls back, provided that the server would still choose that revision.
+// Run prints the revision that a rollback would restore, then rolls back unless --dry-run is set.
 func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
@@ -76,10 +75,11 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	if cmd.DryRun {
 		return nil
 	}
+	// The server rejects the rollback if it would no longer choose the printed revision.
 	req = &fairleadv1.RollbackServiceRequest{
 		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.Msg.GetGeneration(), ExpectedRevision: choice.Msg.GetRevision(),
 	}
-	return submit(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
+	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }
 
 func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
@@ -92,5 +92,5 @@ func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackS
 		plan = "the revision is still running, so only the routes change"
 	}
 	out.line("Rollback target for %s is %s: %s; %s", name, choice.GetRevision(), choice.GetReason(), plan)
-	out.line("A rollback restores the revision's configuration and pins traffic to it. To unpin: fairlead traffic %s LATEST=100", name)
+	out.line("A rollback restores the revision's configuration and pins traffic to it.\nTo let later deploys receive 100%% of traffic again: fairlead traffic %s LATEST=100", name)
 }

@@ -34,7 +34,7 @@ type agentRole struct {
 	identityDir *credential.Dir    // set when started with --identity
 	resolver    *resolver.Resolver
 	agent       *agent.Agent
-	member      *enroll.Member // joins the cluster and renews the certificate
+	enroller    *enroll.Enroller // nil when started with --identity
 	socket      *unixsocket.Listener
 	tcpListener net.Listener // nil unless access tokens are configured
 	tasks       []*task
@@ -51,15 +51,15 @@ func openAgent(p *process, o options.Agent) (*agentRole, error) {
 
 func (a *agentRole) open() error {
 	// Read the tokens first, so that a bad file is rejected before anything is created.
-	tokens, err := agent.ReadTokens(a.opts.Tokens)
+	tokens, err := agent.ReadTokens(a.opts.AccessTokensFile)
 	if err != nil {
 		return err
 	}
-	// The lock stops two agents from writing to the same view cache.
 	role, tlsConfig, err := a.loadIdentity()
 	if err != nil {
 		return err
 	}
+	// The lock stops two agents from writing to the same view cache.
 	if a.lock, err = lockRoleDir(a.dir); err != nil {
 		return err
 	}
@@ -107,13 +107,13 @@ func (a *agentRole) checkReady() error {
 
 // loadIdentity returns the agent's role and its TLS configuration for dialing the control plane.
 func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
-	if a.opts.Identity != "" {
-		f, err := credential.Open(a.opts.Identity)
+	if a.opts.IdentityDir != "" {
+		f, err := credential.Open(a.opts.IdentityDir)
 		if err != nil {
 			return "", nil, errcode.Wrap(errcode.Invalid, "", err)
 		}
 		if f.Name() != a.opts.Name {
-			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory", "the identity in %s is %s, which does not match --name %q", a.opts.Identity, f.ID(), a.opts.Name)
+			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory", "the identity in %s is %s, which does not match --name %q", a.opts.IdentityDir, f.ID(), a.opts.Name)
 		}
 		a.identityDir = f
 		return identity.Role(f.Role()), f.TLS(), nil
@@ -124,7 +124,7 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 	}
 	a.keys = keys
 	connected := func() bool { return a.resolver.Status().Connected }
-	a.member = enroll.New(joinConfig(identity.Agent, a.opts.Join), keys, connected, a.p.log, a.p.ops)
+	a.enroller = enroll.New(joinConfig(identity.Agent, a.opts.Join), keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
 
@@ -156,13 +156,13 @@ func (a *agentRole) serve(ctx context.Context) {
 		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
 	a.tasks = append(a.tasks, startTask(ctx, a.agent.Run))
-	if a.member != nil {
-		a.tasks = append(a.tasks, startTask(ctx, a.member.Run))
+	if a.enroller != nil {
+		a.tasks = append(a.tasks, startTask(ctx, a.enroller.Run))
 		return
 	}
 	a.tasks = append(a.tasks, startTask(ctx, func(ctx context.Context) error {
 		renew := credential.RenewVia(a.opts.Control, grpc.WithTransportCredentials(credentials.NewTLS(a.identityDir.TLS("control"))))
-		a.identityDir.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the identity; will retry", "error", err) })
+		a.identityDir.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the agent's certificate; will retry", "error", err) })
 		return nil
 	}))
 }
@@ -198,8 +198,8 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 		return err
 	}
 	// Validate the options before creating anything.
-	if o.Name == "" && o.Identity != "" {
-		f, err := credential.Open(o.Identity)
+	if o.Name == "" && o.IdentityDir != "" {
+		f, err := credential.Open(o.IdentityDir)
 		if err != nil {
 			return errcode.Wrap(errcode.Invalid, "", err)
 		}
@@ -229,11 +229,11 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	}
 	p.printLine("agent is up: %s on %s, ops http://%s/", o.Name, addrs, ops)
 	if a.keys != nil && !a.keys.Joined() {
-		if err := a.member.Join(ctx); err != nil {
+		if err := a.enroller.Join(ctx); err != nil {
 			return ignoreIfCanceled(ctx, err)
 		}
 	}
-	releaseMemory()
+	releaseStartupMemory()
 	<-ctx.Done()
 	return nil
 }

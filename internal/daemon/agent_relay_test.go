@@ -36,8 +36,8 @@ func TestAgent_UsesRelayDuringOutage(t *testing.T) {
 	start := func(name, identity string) (call func(path string) (status int, body map[string]any)) {
 		agentData := tempDataDir(t)
 		a := run(t, agentRunner(options.Agent{
-			Join: options.Join{Name: name, Control: []string{relayAddr}}, Identity: identity,
-			Socket: filepath.Join(filepath.Dir(agentData), name+".sock"), Listen: anyPort, Tokens: tokens,
+			Join: options.Join{Name: name, Control: []string{relayAddr}}, IdentityDir: identity,
+			Socket: filepath.Join(filepath.Dir(agentData), name+".sock"), Listen: anyPort, AccessTokensFile: tokens,
 		}), agentData)
 		port := a.waitFor(`agent is up: ` + name + ` on \S+ and http://([0-9.:]+)/`)[1]
 		return func(path string) (int, map[string]any) {

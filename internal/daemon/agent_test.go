@@ -39,7 +39,7 @@ func expiredIdentity(t *testing.T, data, name string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	csr, err := key.Request()
+	csr, err := key.NewCSR()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestAgent_ServesSocketAndPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := options.Agent{
-		Join: options.Join{Name: "m1", Control: []string{api}, Token: createToken(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
+		Join: options.Join{Name: "m1", Control: []string{api}, Token: createToken(t, data, "agent")}, Socket: socket, Listen: anyPort, AccessTokensFile: tokens,
 	}
 	a := run(t, agentRunner(o), data)
 	port := a.waitFor(`agent is up: m1 on \S+ and http://([0-9.:]+)/`)[1]
@@ -191,9 +191,9 @@ func TestAgent_RejectsInvalidOptions(t *testing.T) {
 	}
 	defer live.Close()
 	for wantErr, o := range map[string]options.Agent{
-		"accessible to other users": {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: worldReadable},
-		"at least 16 characters":    {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
-		"no identity found":         {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
+		"accessible to other users": {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, AccessTokensFile: worldReadable},
+		"at least 16 characters":    {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, AccessTokensFile: short},
+		"no identity found":         {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, IdentityDir: t.TempDir()},
 		"must be 1 to 128 letters":  {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket},
 		"has no join token":         {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
 		"is not a socket":           {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: regularFile, Listen: anyPort},

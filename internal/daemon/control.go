@@ -37,36 +37,36 @@ import (
 
 // controlRole runs a control-plane replica.
 type controlRole struct {
-	p         *process
-	opts      options.ControlPlane
-	ca        *identity.CA
-	keys      *identity.Keystore
-	store     store.Store
-	bucket    *dir.Bucket
-	hosts     *hostrpc.Server
-	gateways  *routestream.Server
-	leader    *leader.Elector
-	deploy    *controller.Controller
-	discovery *engine.Engine
-	views     *viewstream.Server
-	ingest    *ingest.Server
-	api       *api.API
-	drills    *drill.Runner
-	artifacts artifact.Collector
-	proxy     *standby.Proxy
-	revoked   *identity.RevocationList
+	p           *process
+	opts        options.ControlPlane
+	ca          *identity.CA
+	keys        *identity.Keystore
+	store       store.Store
+	bucket      *dir.Bucket
+	hosts       *hostrpc.Server
+	gateways    *routestream.Server
+	elector     *leader.Elector
+	deploy      *controller.Controller
+	discovery   *engine.Engine
+	views       *viewstream.Server
+	ingest      *ingest.Server
+	api         *api.API
+	drills      *drill.Runner
+	artifactGC  artifact.Collector
+	leaderProxy *standby.Proxy
+	revoked     *identity.RevocationList
 
-	// listenAddr is the API's bound address; address is a form of it that can be dialed locally.
-	listenAddr, address string
-	socket              *unixsocket.Listener
-	grpc                *grpc.Server
-	tlsServer           *http.Server
-	socketServer        *http.Server
-	serveTask           *task
-	electionTask        *task
-	maintenanceTask     *task
-	revocationTask      *task
-	closers             []func() error // run in reverse order
+	// listenAddr is the API's bound address. dialAddr reaches the API from this machine.
+	listenAddr, dialAddr string
+	socket               *unixsocket.Listener
+	grpc                 *grpc.Server
+	tlsServer            *http.Server
+	socketServer         *http.Server
+	serveTask            *task
+	electionTask         *task
+	maintenanceTask      *task
+	revocationTask       *task
+	closers              []func() error // run in reverse order
 }
 
 // openControl opens a replica's store, CA and artifact storage. It does not start serving.
@@ -109,7 +109,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	return nil
 }
 
-// hasSharedStore reports whether other replicas may be using the store.
+// hasSharedStore reports whether the store is PostgreSQL, which other replicas may also be using.
 func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
 
 func (c *controlRole) openBucket() error {
@@ -139,7 +139,7 @@ func (c *controlRole) close() error {
 	if c.serveTask != nil {
 		c.grpc.Stop()
 		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop())
-		c.proxy.Close()
+		c.leaderProxy.Close()
 	}
 	return errors.Join(append(errs, c.runClosers())...)
 }
@@ -180,12 +180,12 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	}
 	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	// Print the banner once a leader is known.
-	if err := pollUntil(ctx, func() bool { return c.leader.Leading() || c.hasSharedStore() && c.leader.Leader().Holder != "" }); err != nil {
+	if err := pollUntil(ctx, func() bool { return c.elector.Leading() || c.hasSharedStore() && c.elector.Leader().Holder != "" }); err != nil {
 		return nil // interrupted during startup
 	}
-	p.printLine("control is up: API %s and %s, ops http://%s/", c.address, c.socket.Path, ops)
+	p.printLine("control is up: API %s and %s, ops http://%s/", c.dialAddr, c.socket.Path, ops)
 	c.printStoreInfo()
-	releaseMemory()
+	releaseStartupMemory()
 	<-ctx.Done()
 	return nil
 }
@@ -241,7 +241,7 @@ func (c *controlRole) refreshCredentials(apiAddr string) error {
 	if err != nil {
 		return errcode.New(errcode.Invalid, "set --api to HOST:PORT", "invalid listen address %q: %w", apiAddr, err)
 	}
-	if err := c.ca.RefreshControl(c.keys, host); err != nil {
+	if err := c.ca.EnsureControlPlaneCert(c.keys, host); err != nil {
 		return err
 	}
 	// A revoked operator credential is replaced, so operators cannot be locked out.

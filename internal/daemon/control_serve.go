@@ -35,23 +35,23 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		return listenError("--api", apiAddr, err)
 	}
 	c.listenAddr = ln.Addr().String()
-	c.p.listeners.Store(c.listenAddr, nil)
-	c.address = api.DialableAddress(c.listenAddr)
+	c.p.listenAddrs.Store(c.listenAddr, nil)
+	c.dialAddr = api.DialableAddress(c.listenAddr)
 	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
 		return errors.Join(err, ln.Close())
 	}
-	if err := fsutil.RewriteFile(filepath.Join(c.p.Data, options.AddressFile), []byte(c.address+"\n")); err != nil {
+	if err := fsutil.RewriteFile(filepath.Join(c.p.Data, options.AddressFile), []byte(c.dialAddr+"\n")); err != nil {
 		c.p.log.Warn("cannot record the API address; commands that use a caller identity may need --api", "error", err)
 	}
 	// The components need the bound address, which they advertise.
-	c.assemble()
+	c.wireComponents()
 	// Load revocations before serving. Failed writes are retried by syncRevocations.
 	err = c.api.Enrollment.SyncRevocations(ctx)
 	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot load the revocation list: %w", err), ln.Close(), c.socket.Close())
 	}
-	// One TLS port carries both the members' gRPC streams and the operator API.
-	roles, others := tlssplit.Splitter{Match: identity.IsRole, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
+	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
+	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.revoked)),
@@ -62,15 +62,15 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.views.Register(c.grpc)
 	c.ingest.Register(c.grpc)
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
-	c.proxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
-	handler := c.proxy.Wrap(c.api.Handler())
+	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
+	handler := c.leaderProxy.Wrap(c.api.Handler())
 	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
-	// Start the election last, so that every service is ready when the leader admits members.
+	// Start the election last, so that everything is ready when hosts and gateways connect.
 	c.electionTask = startTask(ctx, func(ctx context.Context) error {
-		c.leader.Run(ctx, c.deploy.Task(), leader.Task{Run: c.runDiscovery})
+		c.elector.Run(ctx, c.deploy.Task(), leader.Task{Run: c.runDiscovery})
 		return nil
 	})
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
@@ -87,9 +87,9 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 	for retry.Sleep(ctx, revocationSyncInterval) {
 		switch err := c.api.Enrollment.SyncRevocations(ctx); {
 		case err == nil:
-			throttle.Recovered(time.Now())
-		case ctx.Err() == nil && throttle.Failed(time.Now()):
-			c.p.log.Warn("cannot synchronize revocations; known ones are still enforced", "error", err)
+			throttle.RecordSuccess(time.Now())
+		case ctx.Err() == nil && throttle.RecordFailure(time.Now()):
+			c.p.log.Warn("cannot synchronize the list of revoked identities with the store; those already known are still denied", "error", err)
 		}
 	}
 	return nil
@@ -112,20 +112,20 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 			continue // the operator credential may need replacing
 		case <-tick.C:
 		}
-		if !c.leader.Leading() {
+		if !c.elector.Leading() {
 			continue
 		}
-		c.artifacts.Collect(ctx)
-		if err := c.api.Enrollment.CollectTokens(ctx); err != nil {
+		c.artifactGC.Collect(ctx)
+		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired join tokens", "error", err)
 		}
 	}
 }
 
-// serveAll serves cluster members' gRPC streams, the TLS API and the local socket until all close.
-func serveAll(c *controlRole, memberListener, apiListener net.Listener) error {
+// serveAll serves internal gRPC, the TLS API and the local socket. It returns once all have stopped.
+func serveAll(c *controlRole, grpcListener, apiListener net.Listener) error {
 	errs := make(chan error, 3)
-	go func() { errs <- serveError("streams", c.grpc.Serve(memberListener)) }()
+	go func() { errs <- serveError("streams", c.grpc.Serve(grpcListener)) }()
 	go func() { errs <- serveError("the API", c.tlsServer.Serve(apiListener)) }()
 	go func() {
 		errs <- serveError("the local API", c.socketServer.Serve(c.p.ops.InstrumentListener(c.socket, "socket")))

@@ -43,15 +43,15 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// assemble creates the control plane's components and connects them.
-func (c *controlRole) assemble() {
+// wireComponents creates the control plane's components and connects them.
+func (c *controlRole) wireComponents() {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_control_rejected_reports_total", Help: "Status reports rejected because the instance is not assigned to the reporting host.",
 	}, []string{"host"})
 	c.p.ops.Registry().MustRegister(rejected)
 	c.hosts = hostrpc.New(hostrpc.Config{
-		Signer: c.ca, Rejected: func(host string) { rejected.WithLabelValues(host).Inc() },
-		PeerName: peerName, Logger: c.p.log.With("component", "attach"), Artifacts: c.openArtifact,
+		Signer: c.ca, OnRejectedInstance: func(host string) { rejected.WithLabelValues(host).Inc() },
+		PeerName: peerName, Logger: c.p.log.With("component", "attach"), OpenArtifact: c.openArtifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
@@ -67,93 +67,95 @@ func (c *controlRole) assemble() {
 		},
 		Deregister: func(ctx context.Context, name string) error { return c.deploy.DeregisterGateway(ctx, name) },
 	})
-	denials := newDenialMetrics(c.p.ops.Registry())
+	denials := newDenialCounter(c.p.ops.Registry())
 	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
 		Views: watch, Acks: tracker,
-		OnDenied: denials.countSubscription, Floor: admission.Floor(c.opts.ReconnectFloor),
-		Peer: peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.leader.Leader().Address },
+		OnDenied:     func(error) { denials.WithLabelValues("subscription").Inc() },
+		MinRateLimit: admission.MinLimit(c.opts.ReconnectFloor),
+		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
 	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector())
 	leases := lease.New(lease.Config{
-		CheckPort: checkPort, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
+		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region,
-		Store:  c.store, Bucket: c.bucket, Views: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
+		Store:  c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
-				host.Source{Hosts: c.hosts.Snapshots()},
+				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
-				static.Source{Store: c.store, Sequence: l.Sequence},
+				static.Source{Store: c.store, Sequence: l.LastChange},
 			}
 		},
 	})
-	c.ingest = ingest.New(ingest.Config{PeerName: peerName, Reporter: c.newOutcomeHandler, Merged: c.newMergedHandler, Probing: c.proberHooks()})
+	c.ingest = ingest.New(ingest.Config{PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, NewRelayHandler: c.newRelayOutcomeHandler, Probing: c.proberHooks()})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
 		MinReady:    c.opts.MinReady, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
-	c.leader = leader.New(leader.Config{
+	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
-		LockIsLease: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
+		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
-	c.deploy = controller.New(c.leader, deploy)
+	c.deploy = controller.New(c.elector, deploy)
 	c.drills = drill.NewRunner(drill.Config{
-		Leader: c.leader, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
+		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
-	gateways := standby.Gateways{Leading: c.leader.Leading, Live: c.gateways.States, Store: c.store, Log: c.p.log}
+	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
 		Drills: c.drills,
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
-		Leader:    status.Reader{Elector: c.leader, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
-		Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifacts, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
-		OnDenied: denials.countQuery, Revocations: c.revoked,
+		Leader:    status.Reader{Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
+		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
+		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
+		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})
-	c.artifacts = artifact.NewCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
-	c.proxy = standby.NewProxy(standby.Config{
-		Name: processName(), Leader: c.leader.Leader,
-		IsStandby: func() bool { return c.hasSharedStore() && !c.leader.Leading() },
+	c.artifactGC = artifact.NewCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
+	c.leaderProxy = standby.NewProxy(standby.Config{
+		Name: processName(), Leader: c.elector.Leader,
+		IsStandby: func() bool { return c.hasSharedStore() && !c.elector.Leading() },
 		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
 	})
-	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.leader) })
+	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.elector) })
 	c.p.ops.AddCheck("artifacts", c.bucket.Health)
 	if st, ok := c.store.(interface{ Health() error }); ok {
 		c.p.ops.AddCheck("store", st.Health)
 	}
 }
 
-// newOutcomeHandler returns the handler for a stream on which a client reports whether its requests
-// succeeded. The handler passes each report to discovery, and returns false to close the stream.
-func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
+// newClientOutcomeHandler returns a handler that passes one client's outcome reports to discovery.
+// The handler returns false to close the client's stream.
+func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 	id, err := reporterID(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return ingest.Handler(c.discovery.Reporter(id)), nil
+	return ingest.ClientHandler(c.discovery.NewClientReporter(id)), nil
 }
 
-// reporterID returns "ROLE/NAME" for the client that is reporting request results. All instances of a
-// calling service share this ID, so they do not count as independent witnesses of a failure.
+// reporterID returns "ROLE/NAME" for the client that is reporting outcomes. All instances of a
+// calling service share this ID, so they count as one reporter.
 func reporterID(ctx context.Context) (string, error) {
 	role, name, err := peerRole(ctx)
 	return role + "/" + name, err
 }
 
-// newMergedHandler returns the handler for a stream on which a relay sends the merged request results
-// of its clients. The handler returns false to close the stream.
-func (c *controlRole) newMergedHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
-	return ingest.MergedHandler(c.discovery.Relay()), nil
+// newRelayOutcomeHandler returns a handler that passes one relay's merged outcome reports to
+// discovery. The handler returns false to close the relay's stream.
+func (c *controlRole) newRelayOutcomeHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
+	return ingest.RelayHandler(c.discovery.NewRelayReporter()), nil
 }
 
 func newSessionID() string { return ulid.Make().String() }
 
+// processName returns "HOSTNAME/PID", which identifies this replica in the leader election.
 func processName() string {
 	host, err := os.Hostname()
 	if err != nil {
@@ -182,24 +184,25 @@ func (c *controlRole) openArtifact(ctx context.Context, digest string) (io.ReadC
 	return r, err
 }
 
-// viewStatus tells the API which clients subscribe to endpoint updates and have acknowledged them.
-type viewStatus struct {
+// subscriberStatus lets the API query who subscribes to views and what they have acknowledged.
+type subscriberStatus struct {
 	*viewstream.Inspector
 	*acks.Tracker
 }
 
-// runDiscovery runs service discovery, and saves subscriber counts, while this replica is the leader.
-func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
+// runDiscovery runs the discovery engine for one leadership term. It also saves subscriber counts, so
+// that the next leader knows how many clients to expect.
+func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	known := population.Load(ctx, c.store, c.p.log)
-	c.views.Admission.Restore(known.Subscribers, known.Services)
+	c.views.Admission.Restore(known.Subscribers, known.ByService)
 	recorder := population.Recorder{
-		Commit: l.Commit, Floor: admission.Floor(c.opts.ReconnectFloor), Log: c.p.log,
-		Subscribers: c.views.Admission.Population, Services: c.views.Acks.SessionCounts,
+		Commit: term.Commit, Floor: admission.MinLimit(c.opts.ReconnectFloor), Log: c.p.log,
+		Subscribers: c.views.Admission.EstimateSubscribers, SubscribersByService: c.views.Acks.SessionCounts,
 	}
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
-	c.discovery.Run(ctx, l, c.deploy.State())
+	c.discovery.Run(ctx, term, c.deploy.State())
 }
 
 // proberHooks returns the callbacks that admit a prober and connect it to the discovery engine.
@@ -209,7 +212,7 @@ func (c *controlRole) proberHooks() ingest.ProbeConfig {
 			return c.deploy.AdmitProber(ctx, hello.GetName(), wire.Epoch(hello.GetEpoch()))
 		},
 		Open: func(hello *pb.ProberHello) (ingest.Prober, error) {
-			s, err := c.discovery.Prober(hello.GetName(), hello.GetZone())
+			s, err := c.discovery.ConnectProber(hello.GetName(), hello.GetZone())
 			if err != nil {
 				return nil, err
 			}
@@ -218,8 +221,8 @@ func (c *controlRole) proberHooks() ingest.ProbeConfig {
 	}
 }
 
-// checkPort returns an error unless address accepts a TCP connection.
-func checkPort(ctx context.Context, address string) error {
+// checkTCPConnect returns an error unless address accepts a TCP connection.
+func checkTCPConnect(ctx context.Context, address string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
@@ -235,21 +238,15 @@ func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
 }
 
-// denialMetrics counts the endpoint subscriptions and lookups that a service's access policy denies.
-type denialMetrics struct{ total *prometheus.CounterVec }
-
-func newDenialMetrics(r *prometheus.Registry) denialMetrics {
-	x := denialMetrics{prometheus.NewCounterVec(prometheus.CounterOpts{
+// newDenialCounter registers the metric for requests that a service's access policy denies.
+func newDenialCounter(r *prometheus.Registry) *prometheus.CounterVec {
+	denials := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "fairlead", Subsystem: "authz", Name: "denied_total",
-		Help: "Subscriptions and queries denied by a service's policy, by operation.",
-	}, []string{"operation"})}
+		Help: "Endpoint subscriptions and lookups denied by a service's access policy, by operation.",
+	}, []string{"operation"})
 	for _, operation := range []string{"subscription", "query"} {
-		x.total.WithLabelValues(operation)
+		denials.WithLabelValues(operation)
 	}
-	r.MustRegister(x.total)
-	return x
+	r.MustRegister(denials)
+	return denials
 }
-
-func (x denialMetrics) countSubscription(error) { x.total.WithLabelValues("subscription").Inc() }
-
-func (x denialMetrics) countQuery(error) { x.total.WithLabelValues("query").Inc() }

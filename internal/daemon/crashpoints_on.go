@@ -17,7 +17,7 @@ func withCrashPoints(c controller.Config) controller.Config {
 	if path == "" {
 		return c
 	}
-	proc := crashpoints.NewRules(path).NewProcess(func() {
+	proc := crashpoints.NewRuleInjector(path).NewProcess(func() {
 		if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
 			panic(err)
 		}

@@ -6,12 +6,14 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime/debug"
 	"strconv"
 	"sync"
@@ -22,19 +24,21 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// Roles starts the server processes on behalf of the CLI.
+// Roles has one method for each server command of the CLI, such as `fairlead gateway`.
 type Roles struct{}
 
 // SignalContext returns a context that is canceled by SIGINT, SIGTERM or SIGHUP. A second SIGINT or
-// SIGTERM exits immediately, leaving instances running for the next start to take over. SIGHUP never
-// forces an exit, because both the shell and the kernel send one when a terminal closes. If SIGHUP
-// was ignored at startup, it stays ignored.
+// SIGTERM exits the process immediately, leaving instances running.
 func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
+	// SIGHUP never forces an exit: both the shell and the kernel send one when a terminal closes.
+	// If it was ignored at startup, as under nohup, it stays ignored.
 	if !signal.Ignored(syscall.SIGHUP) {
 		hangup := make(chan os.Signal, 1)
 		signal.Notify(hangup, syscall.SIGHUP)
@@ -57,14 +61,14 @@ func SignalContext() (context.Context, context.CancelFunc) {
 type process struct {
 	options.Process
 	log *slog.Logger
-	ops *telemetry.Ops
+	ops *telemetry.Ops // health and metrics server
 
-	listeners sync.Map // set of HOST:PORT strings
+	listenAddrs sync.Map // set of HOST:PORT strings
 }
 
-// listensOn reports whether the address is known to reach one of this process's listeners.
+// listensOn reports whether target is known to reach one of this process's listeners.
 func (p *process) listensOn(target netip.AddrPort) bool {
-	for address := range p.listeners.Range {
+	for address := range p.listenAddrs.Range {
 		own, _ := netip.ParseAddrPort(address.(string))
 		viaWildcard := own.Addr().IsUnspecified() && target.Addr().IsLoopback()
 		if own == target || viaWildcard && own.Port() == target.Port() {
@@ -78,7 +82,9 @@ func newProcess(p options.Process) (*process, error) {
 	if err := dataformat.CheckDataDir(p.Data); err != nil {
 		return nil, dataDirError(p.Data, err)
 	}
-	tuneMemory()
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
 	// A closed output pipe must not kill the process and orphan its instances. Catch SIGPIPE instead of
 	// ignoring it, because instances would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
@@ -104,11 +110,11 @@ func (p *process) serveOps(address string) (string, error) {
 	if err != nil {
 		return "", listenError("--ops", address, err)
 	}
-	p.listeners.Store(addr.String(), nil)
+	p.listenAddrs.Store(addr.String(), nil)
 	return addr.String(), nil
 }
 
-// closeTimeout limits each shutdown step other than draining.
+// closeTimeout limits two shutdown steps: stopping the metrics server and deregistering a gateway.
 const closeTimeout = 2 * time.Second
 
 func (p *process) closeOpsServer() error {
@@ -164,17 +170,55 @@ func setCloseOnExec() error {
 	return nil
 }
 
-// gcPercent is the default GOGC value. It trades memory for tail latency: at Go's default of 100, a
-// busy gateway collects its small heap so often that garbage collection dominates its slowest
-// requests (see bench/RESULTS.md). releaseMemory keeps idle usage low.
+// gcPercent is the default GOGC value. It trades memory for tail latency: at Go's default of 100,
+// garbage collection dominates a busy gateway's slowest requests (see bench/RESULTS.md).
 const gcPercent = 400
 
-// tuneMemory makes garbage collection less frequent, unless the user has set GOGC.
-func tuneMemory() {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
-	}
+func releaseStartupMemory() { debug.FreeOSMemory() }
+
+// joinConfig returns the join settings of a role that runs in its own process.
+func joinConfig(role identity.Role, j options.Join) enroll.Config {
+	return enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
 }
 
-// releaseMemory returns memory used during startup to the OS.
-func releaseMemory() { debug.FreeOSMemory() }
+func (p *process) roleDir(role identity.Role, name string) string {
+	return filepath.Join(p.Data, string(role), name)
+}
+
+// openKeys initializes a role's directory and opens its keystore. If replaceCorrupt is set, a corrupt
+// identity is discarded; set it only if the role can rejoin without an operator.
+func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (*identity.Keystore, error) {
+	if err := dataformat.InitRoleDir(dir); err != nil {
+		return nil, dataDirError(dir, err)
+	}
+	opts := []identity.KeystoreOption{identity.ForRole(role)}
+	if replaceCorrupt {
+		opts = append(opts, identity.ResetIfCorrupt(func(err error) {
+			p.log.Error("the stored certificate or key is corrupt; replacing it", "component", "identity", "role", role, "error", err)
+		}))
+	}
+	return identity.OpenKeystore(dir, opts...)
+}
+
+// joinAndServe starts the health and metrics server, joins the cluster if necessary, and calls serve.
+// It then waits until ctx is done or the task returned by serve ends.
+func (p *process) joinAndServe(ctx context.Context, enroller *enroll.Enroller, opsAddr string, serve func(opsAddr string) *task) (err error) {
+	if opsAddr, err = p.serveOps(opsAddr); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
+	// A role that has joined before can start while the control plane is down.
+	if !enroller.Keys.Joined() {
+		if err := enroller.Join(ctx); err != nil {
+			return ignoreIfCanceled(ctx, err)
+		}
+	}
+	t := serve(opsAddr)
+	releaseStartupMemory()
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-t.done:
+		return t.err
+	}
+}

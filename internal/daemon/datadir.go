@@ -24,7 +24,7 @@ const (
 	fileStore  = "store.db"
 )
 
-// dataDirError adds the directory and a hint to err, which may be nil.
+// dataDirError wraps err with the directory's path and a hint for the user. It returns nil for nil.
 func dataDirError(dir string, err error) error {
 	if err == nil {
 		return nil
@@ -69,7 +69,7 @@ const reservedBytes = 16 << 20
 // openStore opens the PostgreSQL database at url, or the embedded SQLite store if url is empty.
 func openStore(ctx context.Context, p *process, url string) (store.Store, error) {
 	if url == "" {
-		s, err := sqlite.Open(sqlite.Options{Path: filepath.Join(p.Data, dirControl, fileStore), Ballast: reservedBytes, Log: p.log})
+		s, err := sqlite.Open(sqlite.Options{Path: filepath.Join(p.Data, dirControl, fileStore), ReserveBytes: reservedBytes, Log: p.log})
 		if err != nil {
 			return nil, classifyStoreError(err)
 		}
@@ -94,15 +94,15 @@ func classifyStoreError(err error) error {
 	return err
 }
 
-// printStoreInfo prints a shared store's durability guarantee, and the leader if it is another
-// replica.
+// printStoreInfo prints the PostgreSQL store's durability guarantee. On a standby replica, it also
+// prints which replica is the leader. It prints nothing for SQLite.
 func (c *controlRole) printStoreInfo() {
 	if !c.hasSharedStore() {
 		return
 	}
-	g := c.store.Guarantee()
+	g := c.store.Durability()
 	c.p.printLine("store %s: %s", g.Engine, g.Description)
-	if !c.leader.Leading() {
-		c.p.printLine("%s", standby.Describe(c.leader.Leader()))
+	if !c.elector.Leading() {
+		c.p.printLine("%s", standby.DescribeLeader(c.elector.Leader()))
 	}
 }

@@ -26,20 +26,19 @@ import (
 
 // gatewayRole runs a gateway: its proxy, its route and endpoint updates, and certificate renewal.
 type gatewayRole struct {
-	p       *process
-	keys    *identity.Keystore
-	gateway *gateway.Gateway
-	routes  *routeclient.Client
-	member  *enroll.Member // joins the cluster and renews the certificate
-	tables  *lateRoutes
-	views   *lateViews
+	p        *process
+	keys     *identity.Keystore
+	gateway  *gateway.Gateway
+	routes   *routeclient.Client
+	enroller *enroll.Enroller
+	views    *viewclient.Client
 
-	viewTask   *task
-	routeTask  *task
-	serveTask  *task
-	renewTask  *task
-	reportTask *task
-	reports    gateway.ReportConfig // for sending request outcomes to the leader
+	viewTask     *task
+	routeTask    *task
+	serveTask    *task
+	renewTask    *task
+	reportTask   *task
+	reportConfig gateway.ReportConfig // for sending request outcomes to the leader
 
 	revocations    revocationWatcher
 	revocationTask *task
@@ -48,7 +47,7 @@ type gatewayRole struct {
 type gatewayConfig struct {
 	enroll.Config
 	public, hostListen string        // listen addresses for application traffic and for hosts
-	drain              time.Duration // how long shutdown waits for in-flight requests
+	drainTimeout       time.Duration // how long shutdown waits for in-flight requests
 	bodyTimeout        time.Duration // maximum pause in a request body
 	zone               string        // empty means no zone preference
 	// onDrained is called during shutdown, once no requests are in flight.
@@ -56,7 +55,7 @@ type gatewayConfig struct {
 }
 
 func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
-	g := &gatewayRole{p: p, tables: &lateRoutes{}, views: &lateViews{}}
+	g := &gatewayRole{p: p}
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
 	if g.keys, err = openKeys(p, dir, identity.Gateway, cfg.CreateToken != nil); err != nil {
@@ -66,44 +65,47 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The proxy needs both clients, but they need its addresses and directory lock, so it gets
+	// placeholders that are filled in below.
+	routes, views := &struct{ *routeclient.Client }{}, &struct{ *viewclient.Client }{}
 	// Creating the proxy locks the directory and opens the listeners.
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
-		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: g.tables, Views: g.views,
-		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{Revoked: revoked}),
+		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
+		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
 		},
 		VerifyAssignment: g.keys.VerifyAssignment,
-		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drain, BodyTimeout: cfg.bodyTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
+		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drainTimeout, BodyTimeout: cfg.bodyTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
 	})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	p.listeners.Store(g.gateway.PublicAddr().String(), nil)
-	p.listeners.Store(g.gateway.HostAddr().String(), nil)
-	// The route client comes second because it reports the proxy's addresses to the control plane.
+	p.listenAddrs.Store(g.gateway.PublicAddr().String(), nil)
+	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
 	g.routes, err = routeclient.Open(routeclient.Config{
 		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
-		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts, Waiting: g.gateway.Waiting, Validate: gateway.ValidateRoute, Log: p.log,
+		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts, QueuedRequests: g.gateway.Waiting, Validate: gateway.ValidateRoute, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
-	g.tables.Client = g.routes
+	routes.Client = g.routes
 	leader := func() string { return g.routes.Status().Server }
-	g.views.Client, err = viewclient.Open(viewclient.Config{
+	g.views, err = viewclient.Open(viewclient.Config{
 		Name: cfg.Name, Session: session, Library: "fairlead gateway " + p.Version, Dir: filepath.Join(dir, "views"),
 		Servers: cfg.Servers, Relays: viewclient.RelaysLast, Leader: leader,
-		Dial: controlDialOptions(g.keys, cfg.Servers, identity.Relay), Calls: g.gateway.Calls, Log: p.log,
+		Dial: controlDialOptions(g.keys, cfg.Servers, identity.Relay), RequestCounts: g.gateway.RequestTotals, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
 	}
-	g.reports = gateway.ReportConfig{Server: leader, Dial: controlDialOptions(g.keys, cfg.Servers), Disconnected: g.isIsolated, Zone: cfg.zone}
-	g.member = enroll.New(cfg.Config, g.keys, func() bool { return g.routes.Status().Connected }, p.log, p.ops)
+	views.Client = g.views
+	g.reportConfig = gateway.ReportConfig{Server: leader, Dial: controlDialOptions(g.keys, cfg.Servers), Disconnected: g.isIsolated, Zone: cfg.zone}
+	g.enroller = enroll.New(cfg.Config, g.keys, func() bool { return g.routes.Status().Connected }, p.log, p.ops)
 	g.revocations = revocationWatcher{
 		list: revoked, keys: g.keys, servers: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
 	}
@@ -134,7 +136,7 @@ func (g *gatewayRole) registerAgeMetrics() {
 		subject := map[string]string{"table": "route table", "views": "endpoint lists"}[name]
 		g.p.ops.Registry().MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "fairlead", Subsystem: "gateway", Name: name + "_age_seconds",
-			Help: "Seconds since the control plane last confirmed the cached " + subject + ". Before the first confirmation, the age of the copy on disk.",
+			Help: "Seconds since the control plane last confirmed the cached " + subject + ". Until the first confirmation, this is the age of the cache on disk.",
 		}, func() float64 { return age().Seconds() }))
 	}
 }
@@ -149,23 +151,24 @@ func (g *gatewayRole) isIsolated() bool {
 // isolationThreshold is how long a disconnected gateway waits before it considers itself cut off.
 const isolationThreshold = 5 * time.Second
 
-// controlDialOptions returns the options for dialing the control plane, or a server with one of
-// otherServerRoles. With several servers, the connect timeout is short, so that a frozen one is
-// skipped quickly. With one, the longer default lets it work through a burst of reconnects.
+// controlDialOptions returns the gRPC options for dialing the control-plane replicas in servers. The
+// peer may also authenticate as one of otherServerRoles, such as a relay.
 func controlDialOptions(keys *identity.Keystore, servers []string, otherServerRoles ...identity.Role) []grpc.DialOption {
 	options := dialOptions(keys, append([]identity.Role{identity.Control}, otherServerRoles...)...)
+	// A single server keeps the longer default timeout, to work through a burst of reconnects.
 	if len(servers) > 1 {
 		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: failoverConnectTimeout}))
 	}
 	return options
 }
 
+// failoverConnectTimeout is short, so that a client quickly skips a frozen replica.
 const failoverConnectTimeout = 1500 * time.Millisecond
 
-// dialOptions returns the options for dialing a server that has one of the expected roles.
-func dialOptions(keys *identity.Keystore, expect ...identity.Role) []grpc.DialOption {
+// dialOptions returns the mutual TLS and keepalive options for a server with one of serverRoles.
+func dialOptions(keys *identity.Keystore, serverRoles ...identity.Role) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithTransportCredentials(identity.ClientCredentials(keys, expect...)),
+		grpc.WithTransportCredentials(identity.ClientCredentials(keys, serverRoles...)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
 	}
 }
@@ -176,8 +179,8 @@ func (g *gatewayRole) serve(ctx context.Context) {
 	g.serveTask = startTask(ctx, g.gateway.Run)
 	g.routeTask = startTask(ctx, g.routes.Run)
 	g.viewTask = startTask(ctx, g.views.Run)
-	g.renewTask = startTask(ctx, g.member.Run)
-	g.reportTask = startTask(ctx, func(ctx context.Context) error { return g.gateway.Report(ctx, g.reports) })
+	g.renewTask = startTask(ctx, g.enroller.Run)
+	g.reportTask = startTask(ctx, func(ctx context.Context) error { return g.gateway.Report(ctx, g.reportConfig) })
 }
 
 // stop drains the gateway and, if deregister is set, notifies the control plane that it no longer
@@ -191,19 +194,11 @@ func (g *gatewayRole) stop(deregister bool) error {
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		defer cancel()
 		if gerr := g.routes.Deregister(ctx); gerr != nil {
-			g.p.log.Warn("cannot notify the control plane of shutdown; retire this gateway unless it will be restarted", "error", gerr)
+			g.p.log.Warn("cannot notify the control plane that this gateway is stopping; if it will not be restarted, run `fairlead gateways retire NAME`", "error", gerr)
 		}
 	}
 	return errors.Join(err, g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
 }
-
-// lateViews is a placeholder for the gateway's client for endpoint updates. Client is set after the
-// gateway is created, because it can be opened only once the gateway has locked the cache directory.
-type lateViews struct{ *viewclient.Client }
-
-// lateRoutes is a placeholder for the gateway's client for route updates. The gateway and that client
-// each need the other, so Client is set after the gateway is created.
-type lateRoutes struct{ *routeclient.Client }
 
 // Gateway runs a gateway until ctx is done.
 func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
@@ -220,13 +215,13 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	}
 	g, err := openGateway(p, gatewayConfig{
 		Config: joinConfig(identity.Gateway, o.Join),
-		public: o.Listen, hostListen: o.HostListen, drain: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone,
+		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone,
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.stop(true)) }()
-	return p.runMember(ctx, g.member, o.Ops, func(ops string) *task {
+	return p.joinAndServe(ctx, g.enroller, o.Ops, func(ops string) *task {
 		g.serve(ctx)
 		p.printLine("gateway is up: %s, requests http://%s/, hosts %s, ops http://%s/", o.Name, g.gateway.PublicAddr(), g.gateway.HostAddr(), ops)
 		return g.serveTask

@@ -22,7 +22,7 @@ type hostRole struct {
 	name      string
 	keys      *identity.Keystore
 	host      *host.Host
-	member    *enroll.Member
+	enroller  *enroll.Enroller
 	runTask   *task
 	renewTask *task
 }
@@ -55,14 +55,14 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 		return nil, err
 	}
 	p.ops.AddCheck("disk of host "+cfg.Name, h.host.Health)
-	h.member = enroll.New(cfg.Config, h.keys, h.host.Connected, p.log, p.ops)
+	h.enroller = enroll.New(cfg.Config, h.keys, h.host.Connected, p.log, p.ops)
 	return h, nil
 }
 
 // serve starts the host, which takes over any instances that its previous process left running.
 func (h *hostRole) serve(ctx context.Context) {
 	h.runTask = startTask(ctx, h.host.Run)
-	h.renewTask = startTask(ctx, h.member.Run)
+	h.renewTask = startTask(ctx, h.enroller.Run)
 }
 
 // stop shuts down the host and, unless keepInstances is set, its instances.
@@ -98,7 +98,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, h.stop()) }()
-	err = p.runMember(ctx, h.member, o.Ops, func(ops string) *task {
+	err = p.joinAndServe(ctx, h.enroller, o.Ops, func(ops string) *task {
 		h.serve(ctx)
 		p.printLine("host is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
 		return h.runTask

@@ -38,18 +38,18 @@ func listenError(flag, address string, err error) error {
 
 // advertiseAddr returns override if it is set. Otherwise it returns the listen address, with a
 // wildcard IP replaced by the host name.
-func advertiseAddr(override, listening string) string {
+func advertiseAddr(override, listenAddr string) string {
 	if override != "" {
 		return override
 	}
-	host, port, err := net.SplitHostPort(listening)
+	host, port, err := net.SplitHostPort(listenAddr)
 	if err != nil {
-		return listening
+		return listenAddr
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 		if name, err := os.Hostname(); err == nil {
 			return net.JoinHostPort(name, port)
 		}
 	}
-	return listening
+	return listenAddr
 }

@@ -18,7 +18,7 @@ type proberRole struct {
 	lock      *os.File
 	keys      *identity.Keystore
 	prober    *prober.Role
-	member    *enroll.Member
+	enroller  *enroll.Enroller
 	runTask   *task
 	renewTask *task
 }
@@ -38,13 +38,13 @@ func openProber(p *process, cfg enroll.Config, zone string) (*proberRole, error)
 		Name: cfg.Name, Zone: zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
 		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(),
 	})
-	r.member = enroll.New(cfg, r.keys, r.prober.Connected, p.log, p.ops)
+	r.enroller = enroll.New(cfg, r.keys, r.prober.Connected, p.log, p.ops)
 	return r, nil
 }
 
 func (r *proberRole) serve(ctx context.Context) {
 	r.runTask = startTask(ctx, r.prober.Run)
-	r.renewTask = startTask(ctx, r.member.Run)
+	r.renewTask = startTask(ctx, r.enroller.Run)
 }
 
 func (r *proberRole) stop() error {
@@ -81,7 +81,7 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	}
 	p.ops.AddCheck("prober "+o.Name, r.checkReady)
 	defer func() { err = errors.Join(err, r.stop()) }()
-	return p.runMember(ctx, r.member, o.Ops, func(ops string) *task {
+	return p.joinAndServe(ctx, r.enroller, o.Ops, func(ops string) *task {
 		r.serve(ctx)
 		p.printLine("prober is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
 		return r.runTask

@@ -29,10 +29,10 @@ type relayRole struct {
 	revocations    revocationWatcher
 	revocationTask *task
 	relay          *relay.Relay
-	member         *enroll.Member
+	enroller       *enroll.Enroller
 	listener       net.Listener
 	grpc           *grpc.Server
-	drain          time.Duration // how long shutdown waits for subscribers to move
+	drainTimeout   time.Duration // how long shutdown waits for subscribers to move
 	upstreamTask   *task
 	serveTask      *task
 	renewTask      *task
@@ -41,7 +41,7 @@ type relayRole struct {
 func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	cfg := joinConfig(identity.Relay, o.Join)
 	dir := p.roleDir(cfg.Role, cfg.Name)
-	r := &relayRole{p: p, drain: o.Drain}
+	r := &relayRole{p: p, drainTimeout: o.Drain}
 	var err error
 	if r.keys, err = openKeys(p, dir, identity.Relay, false); err != nil {
 		return nil, err
@@ -60,12 +60,12 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.Name, Session: newSessionID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
-		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("component", "relay"),
+		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, ReporterID: reporterID, Log: p.log.With("component", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
 	}
-	r.member = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
+	r.enroller = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
 	p.ops.AddCheck("endpoints of relay "+cfg.Name, r.checkReady)
 	return r, nil
@@ -82,7 +82,7 @@ func (r *relayRole) checkReady() error {
 func (r *relayRole) serve(ctx context.Context) {
 	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
 	r.grpc = grpc.NewServer(append(routestream.ServerOptions(),
-		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.revoked})),
+		grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
 	r.relay.Register(r.grpc)
@@ -91,7 +91,7 @@ func (r *relayRole) serve(ctx context.Context) {
 	r.serveTask = startTask(ctx, func(context.Context) error {
 		return serveError("subscribers", r.grpc.Serve(r.p.ops.InstrumentListener(r.listener, "relay")))
 	})
-	r.renewTask = startTask(ctx, r.member.Run)
+	r.renewTask = startTask(ctx, r.enroller.Run)
 }
 
 // stop shuts the relay down. It stays connected to the control plane while its clients move
@@ -100,7 +100,7 @@ func (r *relayRole) stop() error {
 	if r.upstreamTask == nil {
 		return errors.Join(r.listener.Close(), r.lock.Close())
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), r.drain)
+	ctx, cancel := context.WithTimeout(context.Background(), r.drainTimeout)
 	defer cancel()
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
@@ -128,7 +128,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.stop()) }()
-	return p.runMember(ctx, r.member, o.Ops, func(ops string) *task {
+	return p.joinAndServe(ctx, r.enroller, o.Ops, func(ops string) *task {
 		r.serve(ctx)
 		p.printLine("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
 		return r.serveTask

@@ -27,7 +27,7 @@ type localCluster struct {
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole
-	ops     string // address of the health and metrics server
+	opsAddr string // address of the health and metrics server
 }
 
 // Up runs a control plane, a gateway, hosts and probers until ctx is done.
@@ -41,7 +41,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	}
 	lc := &localCluster{p: p, opts: o}
 	// Validate the options before creating anything.
-	if err := lc.check(); err != nil {
+	if err := lc.checkOptions(); err != nil {
 		return err
 	}
 	// Start the control plane first, so that the other roles can join it.
@@ -52,10 +52,11 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if err := lc.control.serve(ctx, o.API); err != nil {
 		return err
 	}
-	if lc.ops, err = p.serveOps(o.Ops); err != nil {
+	if lc.opsAddr, err = p.serveOps(o.Ops); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
+	// Under another leader, the gateway and hosts would wait forever, and their names might be taken.
 	if err := lc.awaitLeadership(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
@@ -77,15 +78,15 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 		return nil // interrupted during startup
 	}
 	lc.printBanner()
-	releaseMemory()
+	releaseStartupMemory()
 	return lc.wait(ctx)
 }
 
-// check validates the zone names, data directory and listen addresses before startup.
-func (lc *localCluster) check() error {
+// checkOptions validates the zone names, data directory and listen addresses before startup.
+func (lc *localCluster) checkOptions() error {
 	seen := map[string]bool{}
 	for _, z := range lc.opts.Zones {
-		if err := identity.CheckName(hostName(z)); err != nil || z == "" {
+		if err := identity.CheckName(hostNameForZone(z)); err != nil || z == "" {
 			return errcode.New(errcode.Invalid, "use comma-separated alphanumeric names, such as --zones a,b,c", "invalid zone name %q", z)
 		}
 		if seen[z] {
@@ -100,20 +101,17 @@ func (lc *localCluster) check() error {
 	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
 }
 
-func hostName(zone string) string { return "host-" + zone }
-
-func proberName(zone string) string { return "prober-" + zone }
+func hostNameForZone(zone string) string { return "host-" + zone }
 
 // leadershipTimeout limits the wait to become leader. It allows a crashed leader's lease to expire.
 const leadershipTimeout = 12 * time.Second
 
-// awaitLeadership waits for the local replica to become the leader. `fairlead up` needs this: under
-// another leader, its gateway and hosts would wait forever, and their names might already be in use.
+// awaitLeadership waits up to leadershipTimeout for the local replica to become the leader.
 func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	err := pollUntil(limited, lc.control.leader.Leading)
-	if other := lc.control.leader.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
+	err := pollUntil(limited, lc.control.elector.Leading)
+	if other := lc.control.elector.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
 		return errcode.New(errcode.Conflict, "use a different --store, or run `fairlead control`, `gateway` and `host` separately for a multi-replica cluster",
 			"another replica is already the leader for this store: %s at %s", other.Holder, other.Address)
 	}
@@ -132,12 +130,12 @@ func (lc *localCluster) open() error {
 	member := func(role identity.Role, name string) enroll.Config {
 		// The user cannot choose these names, so a revoked one is replaced automatically.
 		name = lc.control.revoked.UnrevokedName(role, name)
-		return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.address}, CreateToken: createToken}
+		return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.dialAddr}, CreateToken: createToken}
 	}
 	var err error
 	lc.gateway, err = openGateway(lc.p, gatewayConfig{
 		Config: member(identity.Gateway, localGatewayName),
-		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drain: lc.opts.Drain, bodyTimeout: lc.opts.BodyTimeout,
+		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drainTimeout: lc.opts.Drain, bodyTimeout: lc.opts.BodyTimeout,
 		// Stop the hosts after requests have drained but while the gateway is still connected, because
 		// hosts wait for it to release their instances.
 		onDrained: func() { lc.stopHosts() },
@@ -147,13 +145,13 @@ func (lc *localCluster) open() error {
 	}
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, hostConfig{
-			Config: member(identity.Host, hostName(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+			Config: member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err
 		}
 		lc.hosts = append(lc.hosts, h)
-		r, err := openProber(lc.p, member(identity.Prober, proberName(zone)), zone)
+		r, err := openProber(lc.p, member(identity.Prober, "prober-"+zone), zone)
 		if err != nil {
 			return err
 		}
@@ -165,12 +163,12 @@ func (lc *localCluster) open() error {
 // join obtains a certificate for each gateway, host and prober that has none from the current CA.
 func (lc *localCluster) join(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	members := []*enroll.Member{lc.gateway.member}
+	members := []*enroll.Enroller{lc.gateway.enroller}
 	for _, h := range lc.hosts {
-		members = append(members, h.member)
+		members = append(members, h.enroller)
 	}
 	for _, r := range lc.probers {
-		members = append(members, r.member)
+		members = append(members, r.enroller)
 	}
 	for _, m := range members {
 		if c, err := m.Keys.Current(); err != nil || !lc.control.ca.Issued(c) {
@@ -182,7 +180,7 @@ func (lc *localCluster) join(ctx context.Context) error {
 
 // isReady reports whether the replica is the leader and the gateway and all hosts are connected.
 func (lc *localCluster) isReady() bool {
-	if !lc.control.leader.Leading() || !lc.gateway.routes.Status().Connected {
+	if !lc.control.elector.Leading() || !lc.gateway.routes.Status().Connected {
 		return false
 	}
 	attached := 0
@@ -196,7 +194,7 @@ func (lc *localCluster) isReady() bool {
 
 func (lc *localCluster) printBanner() {
 	lc.p.printLine("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
-		lc.gateway.gateway.PublicAddr(), lc.control.address, lc.control.socket.Path, lc.ops, lc.p.Data)
+		lc.gateway.gateway.PublicAddr(), lc.control.dialAddr, lc.control.socket.Path, lc.opsAddr, lc.p.Data)
 	if len(lc.opts.Zones) > 1 {
 		lc.p.printLine("zones %s", strings.Join(lc.opts.Zones, ", "))
 	}
@@ -204,15 +202,15 @@ func (lc *localCluster) printBanner() {
 		lc.p.printLine("to use the CLI in another terminal, run:\n  export FAIRLEAD_DATA=%s", lc.p.Data)
 	}
 	if os.Geteuid() == 0 {
-		lc.p.printLine("note: instances run as root unless deployed with --user, and could then read the operator's credential and socket in %s", lc.p.Data)
+		lc.p.printLine("note: deployed programs run as root by default, so they can take control of this cluster using the admin credential and API socket in %s. To prevent this, deploy with --user USER.", lc.p.Data)
 	} else {
-		lc.p.printLine("note: instances run as the user that runs fairlead, and could read the operator's credential and socket in %s", lc.p.Data)
+		lc.p.printLine("note: deployed programs run as your user, so they can take control of this cluster using the admin credential and API socket in %s. Deploy only programs that you trust.", lc.p.Data)
 	}
 	lc.control.printStoreInfo()
 	lc.p.printLine("deploy a service: fairlead deploy hello -- python3 -m http.server '$(PORT)'")
 }
 
-// wait blocks until ctx is done or a role exits.
+// wait blocks until ctx is done. It returns an error if the gateway or a host exits first.
 func (lc *localCluster) wait(ctx context.Context) error {
 	failed := make(chan error, 1+len(lc.hosts))
 	watch := func(name string, r *task) {

@@ -87,7 +87,7 @@ func TestUp_ReplacesCorruptIdentities(t *testing.T) {
 	}
 	restarted := run(t, upRunner(nil), data)
 	addrs := restarted.waitFor(upLine)
-	if n := strings.Count(restarted.out.String(), "replacing a corrupt identity"); n != 4 {
+	if n := strings.Count(restarted.out.String(), "certificate or key is corrupt"); n != 4 {
 		t.Errorf("replaced %d identities, want 4:\n%s", n, restarted.out)
 	}
 	if code, body := get(t, "http://"+addrs[4]+"/readyz"); code != 200 {

@@ -48,8 +48,8 @@ type connFailure struct{ err error }
 
 func (c *connection) loadState() connectivity.State { return connectivity.State(c.state.Load()) }
 
-// outcome classifies the last failure to connect as Stale (wrong instance), Refused or Failed.
-func (c *connection) outcome() resolver.Outcome {
+// failureOutcome classifies the last connection error as Stale (wrong instance), Refused or Failed.
+func (c *connection) failureOutcome() resolver.Outcome {
 	f, _ := c.failure.Load().(connFailure)
 	switch {
 	case errors.Is(f.err, errStale):
@@ -62,7 +62,7 @@ func (c *connection) outcome() resolver.Outcome {
 
 // UpdateClientConnState applies a new endpoint list, reusing existing connections.
 func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
-	from, ok := s.ResolverState.Attributes.Value(targetAttr{}).(*serviceTarget)
+	from, ok := s.ResolverState.Attributes.Value(targetAttrKey{}).(*serviceTarget)
 	if !ok {
 		return errors.New("cannot pick an instance: the target must have the form fairlead:///SERVICE")
 	}
@@ -70,7 +70,7 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 	next := make(map[endpointKey]*connection, len(s.ResolverState.Endpoints))
 	var errs []error
 	for _, e := range s.ResolverState.Endpoints {
-		k, ok := e.Attributes.Value(endpointAttr{}).(endpointKey)
+		k, ok := e.Attributes.Value(endpointAttrKey{}).(endpointKey)
 		if !ok {
 			continue
 		}
@@ -158,7 +158,7 @@ func (b *connBalancer) ExitIdle() {
 	if err != nil {
 		return
 	}
-	if c := b.conns[b.target.key(&pick)]; c != nil {
+	if c := b.conns[b.target.endpointKeyOf(&pick)]; c != nil {
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
@@ -167,7 +167,7 @@ func (b *connBalancer) ExitIdle() {
 // Close does nothing, because grpc-go closes the connections.
 func (b *connBalancer) Close() {}
 
-func (t *serviceTarget) key(p *resolver.Pick) endpointKey {
+func (t *serviceTarget) endpointKeyOf(p *resolver.Pick) endpointKey {
 	return endpointKey{p.ID(), p.Address(), t.service}
 }
 

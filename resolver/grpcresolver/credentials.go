@@ -12,14 +12,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Credentials wraps c, which must use TLS with SPIFFE certificates, to detect that another instance
-// has taken over an endpoint's address. The handshake fails if the certificate names a different
-// service or slot (a replica's identity across restarts). The call then uses another endpoint, and no
-// failure is reported.
+// Credentials wraps c to detect that another instance has taken over an endpoint's address. c must
+// use TLS with SPIFFE certificates. If the server's certificate names the wrong service or slot, the
+// call uses another endpoint, and no failure is reported.
 func Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return verifyingCredentials{c}
 }
 
+// verifyingCredentials fails the TLS handshake if the server is not the instance that was picked.
 type verifyingCredentials struct {
 	credentials.TransportCredentials
 }
@@ -29,7 +29,7 @@ func (c verifyingCredentials) ClientHandshake(ctx context.Context, authority str
 	if err != nil {
 		return nil, nil, err
 	}
-	k, _ := credentials.ClientHandshakeInfoFromContext(ctx).Attributes.Value(endpointAttr{}).(endpointKey)
+	k, _ := credentials.ClientHandshakeInfoFromContext(ctx).Attributes.Value(endpointAttrKey{}).(endpointKey)
 	tls, _ := info.(credentials.TLSInfo)
 	if k.id != "" && tls.SPIFFEID != nil && identityMismatch(tls.SPIFFEID, k) {
 		return nil, nil, errors.Join(fmt.Errorf("cannot use %s for %s: %w: %s", k.address, k.service, errStale, tls.SPIFFEID), conn.Close())
@@ -41,7 +41,7 @@ func (c verifyingCredentials) Clone() credentials.TransportCredentials {
 	return verifyingCredentials{c.TransportCredentials.Clone()}
 }
 
-// identityMismatch reports whether a SPIFFE ID names a different service or replica than k does.
-func identityMismatch(id *url.URL, k endpointKey) bool {
-	return naming.IdentityMismatch(id.Path, k.service, k.id)
+// identityMismatch reports whether a SPIFFE ID names a service or slot other than the expected one.
+func identityMismatch(id *url.URL, expected endpointKey) bool {
+	return naming.IdentityMismatch(id.Path, expected.service, expected.id)
 }

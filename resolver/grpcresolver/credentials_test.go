@@ -54,7 +54,7 @@ func (x *testCA) instance(id, service string) *instance {
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	creds := x.issue(identity.Service, service).RoleCredentials(identity.ServerOptions{})
+	creds := x.issue(identity.Service, service).TLSServerCredentials(identity.ServerOptions{})
 	i := &instance{id: id, server: grpc.NewServer(grpc.Creds(creds)), done: make(chan struct{}), endpoint: resolvertest.Endpoint(id, l.Addr().String())}
 	grpc_health_v1.RegisterHealthServer(i.server, i)
 	go func() {

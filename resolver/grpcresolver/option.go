@@ -28,20 +28,20 @@ const Scheme = "fairlead"
 // Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded count as endpoint failures. Canceled
 // is not counted, and all other codes count as successes.
 func Option(r *resolver.Resolver, options ...resolver.Option) grpc.DialOption {
-	return grpc.WithResolvers(&source{r: r, options: options})
+	return grpc.WithResolvers(&resolverBuilder{r: r, options: options})
 }
 
-// source is the gRPC resolver builder for fairlead:/// targets. It gets their endpoints from r.
-type source struct {
+// resolverBuilder creates the gRPC resolvers for fairlead:/// targets.
+type resolverBuilder struct {
 	r       *resolver.Resolver
 	options []resolver.Option
 	retries Retries
 }
 
-func (s *source) Scheme() string { return Scheme }
+func (s *resolverBuilder) Scheme() string { return Scheme }
 
 // Build starts sending the target's endpoints to cc.
-func (s *source) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
+func (s *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
 	service := target.Endpoint()
 	if service == "" || target.URL.Host != "" {
 		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
@@ -51,8 +51,8 @@ func (s *source) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _
 		return nil, config.Err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &watch{source: s, service: service, cc: cc, config: grpcresolver.State{
-		ServiceConfig: config, Attributes: attributes.New(targetAttr{}, &serviceTarget{s, service}),
+	w := &serviceWatcher{builder: s, service: service, cc: cc, baseState: grpcresolver.State{
+		ServiceConfig: config, Attributes: attributes.New(targetAttrKey{}, &serviceTarget{s, service}),
 	}, cancel: cancel}
 	w.running.Go(func() { w.forwardUpdates(ctx) })
 	return w, nil
@@ -60,13 +60,13 @@ func (s *source) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _
 
 // serviceTarget passes the resolver and service name to the balancer.
 type serviceTarget struct {
-	*source
+	*resolverBuilder
 	service string
 }
 
 type (
-	targetAttr   struct{} // State attribute of type *serviceTarget
-	endpointAttr struct{} // Endpoint and Address attribute of type endpointKey
+	targetAttrKey   struct{} // gRPC attribute key under which the *serviceTarget is stored
+	endpointAttrKey struct{} // gRPC attribute key under which an endpointKey is stored
 )
 
 // endpointKey identifies an endpoint. id is empty for a fallback address.
@@ -75,29 +75,29 @@ type endpointKey struct{ id, address, service string }
 // Equal is used by grpc-go to compare attributes.
 func (k endpointKey) Equal(o any) bool { return k == o }
 
-// watch is the gRPC resolver of one ClientConn. It sends cc each change to a service's endpoints.
-type watch struct {
-	source  *source
-	service string
-	cc      grpcresolver.ClientConn
-	config  grpcresolver.State
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+// serviceWatcher is a gRPC resolver that sends each change to a service's endpoints to a ClientConn.
+type serviceWatcher struct {
+	builder   *resolverBuilder
+	service   string
+	cc        grpcresolver.ClientConn
+	baseState grpcresolver.State
+	cancel    context.CancelFunc
+	running   sync.WaitGroup
 }
 
 // ResolveNow does nothing, because the control plane pushes updates.
-func (w *watch) ResolveNow(grpcresolver.ResolveNowOptions) {}
+func (w *serviceWatcher) ResolveNow(grpcresolver.ResolveNowOptions) {}
 
-func (w *watch) Close() {
+func (w *serviceWatcher) Close() {
 	w.cancel()
 	w.running.Wait()
 }
 
-func (w *watch) forwardUpdates(ctx context.Context) {
+func (w *serviceWatcher) forwardUpdates(ctx context.Context) {
 	var last *view.Service
 	for first := true; ; first = false {
-		changed := w.source.r.Changed()
-		got, err := w.source.r.Resolve(w.service)
+		changed := w.builder.r.Changed()
+		got, err := w.builder.r.Resolve(w.service)
 		if first || err == nil && got.View != last {
 			last = got.View
 			w.updateState(got, err)
@@ -110,19 +110,19 @@ func (w *watch) forwardUpdates(ctx context.Context) {
 	}
 }
 
-// updateState sends the service's usable endpoints to gRPC. If err is ErrNotSubscribed, it reports
-// that instead. Other errors are ignored here, because each RPC sees them when it picks.
-func (w *watch) updateState(got resolver.Resolution, err error) {
+// updateState passes a result of Resolver.Resolve to gRPC. The only error that it passes on is
+// ErrNotSubscribed, because each RPC gets the others when it picks an endpoint.
+func (w *serviceWatcher) updateState(resolution resolver.Resolution, err error) {
 	if errors.Is(err, resolver.ErrNotSubscribed) {
 		w.cc.ReportError(err)
 		return
 	}
-	s := w.config
-	for _, a := range got.Fallback {
+	s := w.baseState
+	for _, a := range resolution.Fallback {
 		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service}))
 	}
-	if got.View != nil {
-		for _, e := range got.View.Endpoints {
+	if resolution.View != nil {
+		for _, e := range resolution.View.Endpoints {
 			if e.InRotation() {
 				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, e.Address, w.service}))
 			}
@@ -133,7 +133,7 @@ func (w *watch) updateState(got resolver.Resolution, err error) {
 
 func toGRPCEndpoint(k endpointKey) grpcresolver.Endpoint {
 	return grpcresolver.Endpoint{
-		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(endpointAttr{}, k)}},
-		Attributes: attributes.New(endpointAttr{}, k),
+		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(endpointAttrKey{}, k)}},
+		Attributes: attributes.New(endpointAttrKey{}, k),
 	}
 }

@@ -24,9 +24,8 @@ import (
 // maxCandidates limits how many endpoints an RPC considers while looking for a ready connection.
 const maxCandidates = 8
 
-// InstanceTrailer is the trailer in which a server can return its instance ID. If that is not the
-// instance the client chose, the address was reused and the outcome is [resolver.Stale]. A restart of
-// the chosen replica counts as the same instance.
+// InstanceTrailer is the trailer in which a server can return its instance ID. It lets the client
+// detect that an unrelated instance has taken over the address; see [resolver.Stale].
 const InstanceTrailer = "fairlead-instance"
 
 // picker chooses a connection for each call. It is replaced whenever a connection changes state.
@@ -39,12 +38,12 @@ type picker struct {
 // Pick returns a ready connection. If the chosen endpoint is idle, Pick starts connecting to it and
 // tries another.
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	attempts, _ := info.Ctx.Value(callKey{}).(*call)
+	attempts, _ := info.Ctx.Value(rpcAttemptsKey{}).(*rpcAttempts)
 	unary := isUnary(info.FullMethodName)
 	options := slices.Clip(p.target.options)
 	if attempts != nil {
 		if retryOpts := attempts.retryOptions(); retryOpts != nil {
-			return p.retry(attempts, unary, append(options, retryOpts...))
+			return p.pickForRetry(attempts, unary, append(options, retryOpts...))
 		}
 	}
 	connecting := false
@@ -58,7 +57,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 			break
 		}
 		options = append(options, pick.Exclude())
-		c := p.conns[p.target.key(&pick)]
+		c := p.conns[p.target.endpointKeyOf(&pick)]
 		switch {
 		case c == nil: // the balancer has not received this view yet
 			connecting = true
@@ -67,7 +66,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		case c.loadState() == connectivity.TransientFailure:
 			f, _ := c.failure.Load().(connFailure)
 			last = f.err
-			pick.Done(c.outcome())
+			pick.Done(c.failureOutcome())
 			continue
 		default:
 			c.sub.Connect() // no-op if already connecting
@@ -75,7 +74,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		}
 		pick.Done(resolver.Unknown)
 	}
-	if r, ok := p.pickReady(attempts, unary); ok {
+	if r, ok := p.pickAnyReady(attempts, unary); ok {
 		return r, nil
 	}
 	if connecting {
@@ -84,9 +83,9 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.target.service, cmp.Or(last, errClosing))
 }
 
-// pickReady returns any connected endpoint that matches the target's options, or false if none does.
-// It passes attempts (the RPC's failures so far, or nil) and unary on to newPickResult.
-func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, bool) {
+// pickAnyReady returns any connected endpoint that matches the target's options, or false if none
+// does. attempts is nil if retries are not configured.
+func (p *picker) pickAnyReady(attempts *rpcAttempts, unary bool) (balancer.PickResult, bool) {
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
 	}
@@ -105,14 +104,14 @@ func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, boo
 	return balancer.PickResult{}, false
 }
 
-// retry picks an endpoint for another attempt at a failed RPC, spending one retry from the service's
+// pickForRetry picks an endpoint for another attempt at a failed RPC, spending one retry from the service's
 // retry budget. If no untried endpoint is connected, it fails instead of waiting.
-func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (balancer.PickResult, error) {
+func (p *picker) pickForRetry(attempts *rpcAttempts, unary bool, options []resolver.Option) (balancer.PickResult, error) {
 	pick, err := p.target.r.Pick(p.target.service, options...)
 	if err != nil { // a status error stops grpc-go from retrying
 		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: %v", err)
 	}
-	if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
+	if c := p.conns[p.target.endpointKeyOf(&pick)]; c != nil && c.loadState() == connectivity.Ready {
 		return newPickResult(c, pick, attempts, unary), nil
 	} else if c != nil {
 		c.sub.Connect()
@@ -125,14 +124,14 @@ func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (b
 }
 
 // pickUntried returns a connected endpoint on which the RPC has not yet failed, if it finds one.
-func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, bool) {
+func (p *picker) pickUntried(attempts *rpcAttempts, unary bool) (balancer.PickResult, bool) {
 	tried := attempts.retryOptions()[1:] // skip the Retry option: the budget is already charged
 	for range maxCandidates {
 		pick, err := p.target.r.Pick(p.target.service, append(slices.Clip(p.target.options), tried...)...)
 		if err != nil {
 			return balancer.PickResult{}, false
 		}
-		if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
+		if c := p.conns[p.target.endpointKeyOf(&pick)]; c != nil && c.loadState() == connectivity.Ready {
 			return newPickResult(c, pick, attempts, unary), true
 		}
 		tried = append(tried, pick.Exclude())
@@ -143,7 +142,7 @@ func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, b
 
 // newPickResult tells gRPC to send an RPC over c and then report its outcome to pick. A failure is
 // also added to attempts, if not nil. Latency is measured only for unary (non-streaming) RPCs.
-func newPickResult(c *connection, pick resolver.Pick, attempts *call, unary bool) balancer.PickResult {
+func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, unary bool) balancer.PickResult {
 	id, start := pick.ID(), time.Now()
 	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {
 		if attempts != nil && d.Err != nil && d.BytesSent {
@@ -153,7 +152,7 @@ func newPickResult(c *connection, pick resolver.Pick, attempts *call, unary bool
 		if unary { // a picker sees only the end of a call, which for unary calls is the response
 			measured.Latency = measured.Busy
 		}
-		pick.DoneWith(outcome(d, id), measured)
+		pick.DoneWith(classifyRPC(d, id), measured)
 	}}
 }
 
@@ -176,8 +175,8 @@ func isUnary(path string) bool {
 	return unary
 }
 
-// outcome classifies a finished call to instance id.
-func outcome(d balancer.DoneInfo, id string) resolver.Outcome {
+// classifyRPC classifies a finished call to instance id.
+func classifyRPC(d balancer.DoneInfo, id string) resolver.Outcome {
 	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // the call was never sent
 		return resolver.Unknown
 	}

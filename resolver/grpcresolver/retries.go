@@ -29,12 +29,12 @@ type Retries struct {
 //	grpc.NewClient("fairlead:///payments", append(grpcresolver.WithRetries(r, retries), credentials)...)
 func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Option) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithResolvers(&source{r: r, options: options, retries: retries}),
+		grpc.WithResolvers(&resolverBuilder{r: r, options: options, retries: retries}),
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return invoke(context.WithValue(ctx, callKey{}, &call{}), method, req, reply, cc, opts...)
+			return invoke(context.WithValue(ctx, rpcAttemptsKey{}, &rpcAttempts{}), method, req, reply, cc, opts...)
 		}),
 		grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, stream grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return stream(context.WithValue(ctx, callKey{}, &call{}), desc, cc, method, opts...)
+			return stream(context.WithValue(ctx, rpcAttemptsKey{}, &rpcAttempts{}), desc, cc, method, opts...)
 		}),
 	}
 }
@@ -73,27 +73,28 @@ func (t Retries) serviceConfig() string {
 	return string(b)
 }
 
-type callKey struct{} // context key for an RPC's *call
+type rpcAttemptsKey struct{} // context key for an RPC's *rpcAttempts
 
-// call tracks the failed attempts of one RPC.
-type call struct {
-	mu    sync.Mutex
-	tried []resolver.Option // excludes the endpoints that failed
+// rpcAttempts tracks the failed attempts of one RPC.
+type rpcAttempts struct {
+	mu         sync.Mutex
+	exclusions []resolver.Option // excludes the endpoints that failed
 }
 
 // recordFailure excludes the picked endpoint from later attempts.
-func (c *call) recordFailure(pick *resolver.Pick) {
+func (c *rpcAttempts) recordFailure(pick *resolver.Pick) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.tried = append(c.tried, pick.Exclude())
+	c.exclusions = append(c.exclusions, pick.Exclude())
 }
 
-// retryOptions returns [resolver.Retry], then options to skip failed endpoints; nil if none failed.
-func (c *call) retryOptions() []resolver.Option {
+// retryOptions returns the pick options for the next attempt, or nil if no attempt has failed. The
+// first option is [resolver.Retry], and the others exclude the failed endpoints.
+func (c *rpcAttempts) retryOptions() []resolver.Option {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.tried) == 0 {
+	if len(c.exclusions) == 0 {
 		return nil
 	}
-	return append([]resolver.Option{resolver.Retry()}, c.tried...)
+	return append([]resolver.Option{resolver.Retry()}, c.exclusions...)
 }

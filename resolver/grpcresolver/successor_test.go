@@ -17,7 +17,7 @@ func TestPicker_AcceptsSuccessorInSameSlot(t *testing.T) {
 		"01JBBBBBBBBBBBBB9876543210": resolver.Stale,
 	} {
 		done := balancer.DoneInfo{BytesSent: true, Trailer: metadata.Pairs(InstanceTrailer, responder)}
-		if got := outcome(done, picked); got != want {
+		if got := classifyRPC(done, picked); got != want {
 			t.Errorf("trailer %s: outcome = %v, want %v", responder, got, want)
 		}
 		id := &url.URL{Path: "/service/web/" + responder}

@@ -35,9 +35,9 @@ type attempt struct {
 	latency time.Duration // time from the end of the request to the response header
 }
 
-// done reports the attempt's outcome, timing and body bytes transferred to the resolver.
-func (a *attempt) done(o resolver.Outcome, bytes uint64) {
-	a.pick.DoneWith(o, resolver.Measurement{Bytes: bytes, Latency: a.latency, Busy: time.Since(a.start)})
+// reportOutcome gives the resolver the attempt's outcome, timing and size.
+func (a *attempt) reportOutcome(o resolver.Outcome, bodyBytes uint64) {
+	a.pick.DoneWith(o, resolver.Measurement{Bytes: bodyBytes, Latency: a.latency, Busy: time.Since(a.start)})
 }
 
 // send performs the round trip, subject to the attempt timeout.
@@ -45,14 +45,14 @@ func (a *attempt) send(out *http.Request) {
 	ctx, cancel := context.WithCancel(out.Context())
 	a.cancel = cancel
 	expired := func() bool { return false }
-	if d := a.exchange.t.attemptTimeout; d > 0 {
+	if d := a.exchange.transport.attemptTimeout; d > 0 {
 		timer := time.AfterFunc(d, cancel)
 		expired = func() bool { return !timer.Stop() && a.exchange.req.Context().Err() == nil }
 	}
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
 	})
-	a.resp, a.err = a.exchange.t.base.RoundTrip(out.WithContext(ctx))
+	a.resp, a.err = a.exchange.transport.base.RoundTrip(out.WithContext(ctx))
 	if a.err == nil && a.resp.StatusCode != http.StatusSwitchingProtocols {
 		written := time.Duration(a.written.Load())
 		a.latency = time.Since(a.start) - written
@@ -72,7 +72,7 @@ func (a *attempt) classify() {
 	var dial *net.OpError
 	a.unsent = a.err != nil && errors.As(a.err, &dial) && dial.Op == "dial"
 	switch err := a.err; {
-	case err == nil && a.stale():
+	case err == nil && a.reachedWrongInstance():
 		a.outcome = resolver.Stale
 	case err == nil && a.resp.StatusCode < http.StatusInternalServerError:
 		a.outcome = resolver.Good
@@ -94,9 +94,8 @@ func isResourceExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
-// stale reports whether the response header or certificate identifies an instance other than the
-// picked one.
-func (a *attempt) stale() bool {
+// reachedWrongInstance reports whether the response came from an instance other than the picked one.
+func (a *attempt) reachedWrongInstance() bool {
 	if a.pick.ID() == "" {
 		return false
 	}
@@ -106,13 +105,13 @@ func (a *attempt) stale() bool {
 	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.exchange.service, a.pick.ID())
 }
 
-// identityMismatch reports whether a certificate's SPIFFE URI names another service or replica.
+// identityMismatch reports whether a certificate's SPIFFE URI names the wrong service or slot.
 func identityMismatch(uris []*url.URL, service, instance string) bool {
 	return len(uris) == 1 && uris[0].Scheme == "spiffe" && naming.IdentityMismatch(uris[0].Path, service, instance)
 }
 
-// final reports whether this attempt's response or error is of a kind that is never retried.
-func (a *attempt) final() bool {
+// isFinal reports whether this attempt's response or error is of a kind that is never retried.
+func (a *attempt) isFinal() bool {
 	if a.err != nil {
 		return a.outcome == resolver.Unknown && !a.unsent
 	}
@@ -128,26 +127,26 @@ func (a *attempt) final() bool {
 
 // discard reports the outcome and releases a response that will not be returned.
 func (a *attempt) discard() {
-	a.done(a.outcome, 0)
+	a.reportOutcome(a.outcome, 0)
 	if a.resp != nil {
 		_ = a.resp.Body.Close() // the response is unused
 		a.cancel()
 	}
 }
 
-// deliver returns the attempt's response or error for RoundTrip to pass to its caller. It reports the
-// outcome to the resolver, but waits until the response body, if any, is consumed or closed.
+// deliver returns the attempt's response or error as the result of RoundTrip. If the response has a
+// body, the outcome is reported to the resolver once that body is consumed or closed.
 func (a *attempt) deliver() (*http.Response, error) {
 	if a.outcome == resolver.Stale {
 		a.discard()
 		return nil, fmt.Errorf("cannot send a request to %s: %w", a.exchange.service, ErrStale)
 	}
 	if a.err != nil {
-		a.done(a.outcome, 0)
+		a.reportOutcome(a.outcome, 0)
 		return nil, a.err
 	}
 	a.resp.Request = a.exchange.req
-	b := &responseBody{ReadCloser: a.resp.Body, a: a}
+	b := &responseBody{ReadCloser: a.resp.Body, attempt: a}
 	if a.resp.Body == http.NoBody || a.exchange.req.Method == http.MethodHead {
 		b.finish(a.outcome)
 		return a.resp, nil

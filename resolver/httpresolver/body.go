@@ -42,8 +42,7 @@ func (b *replayableBody) next() (io.ReadCloser, error) {
 	return b.req.GetBody()
 }
 
-// release closes the original body, as a RoundTripper must, or leaves that to the transport that is
-// still sending it.
+// release closes the original body after the last attempt, once no transport is still sending it.
 func (b *replayableBody) release() {
 	if b.original != nil {
 		b.original.release()
@@ -82,7 +81,7 @@ func (b *requestBody) Close() error {
 	return nil
 }
 
-// release closes the body after the last attempt, or lets the transport still using it do so.
+// release closes the body after the last attempt, once no transport is still sending it.
 func (b *requestBody) release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -94,9 +93,9 @@ func (b *requestBody) release() {
 // responseBody reports the attempt's outcome on EOF, a read error or Close.
 type responseBody struct {
 	io.ReadCloser
-	a     *attempt
-	once  sync.Once
-	bytes atomic.Uint64
+	attempt *attempt
+	once    sync.Once
+	bytes   atomic.Uint64
 }
 
 func (b *responseBody) Read(p []byte) (int, error) {
@@ -105,8 +104,8 @@ func (b *responseBody) Read(p []byte) (int, error) {
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF):
-		b.finish(b.a.outcome)
-	case cancelled(b.a.exchange.req.Context(), err):
+		b.finish(b.attempt.outcome)
+	case cancelled(b.attempt.exchange.req.Context(), err):
 		b.finish(resolver.Unknown)
 	default:
 		b.finish(resolver.Failed)
@@ -117,15 +116,15 @@ func (b *responseBody) Read(p []byte) (int, error) {
 // Close closes the body. Closing before EOF is not an endpoint failure.
 func (b *responseBody) Close() error {
 	err := b.ReadCloser.Close()
-	b.finish(b.a.outcome)
+	b.finish(b.attempt.outcome)
 	return err
 }
 
 // finish cancels the attempt's context and reports its outcome. Later calls do nothing.
 func (b *responseBody) finish(o resolver.Outcome) {
 	b.once.Do(func() {
-		b.a.cancel()
-		b.a.done(o, b.bytes.Load()+uint64(max(0, b.a.exchange.req.ContentLength)))
+		b.attempt.cancel()
+		b.attempt.reportOutcome(o, b.bytes.Load()+uint64(max(0, b.attempt.exchange.req.ContentLength)))
 	})
 }
 

@@ -40,7 +40,7 @@ type Transport struct {
 	base           http.RoundTripper
 	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
-	pick           []resolver.Option
+	pickOptions    []resolver.Option
 	idempotent     func(*http.Request) bool
 }
 
@@ -60,7 +60,9 @@ func Attempts(n int) Option { return func(x *Transport) { x.maxAttempts = max(1,
 func AttemptTimeout(d time.Duration) Option { return func(x *Transport) { x.attemptTimeout = d } }
 
 // PickOptions sets the options, such as [resolver.Tag], used to choose each request's instance.
-func PickOptions(options ...resolver.Option) Option { return func(x *Transport) { x.pick = options } }
+func PickOptions(options ...resolver.Option) Option {
+	return func(x *Transport) { x.pickOptions = options }
+}
 
 // Idempotent sets the function that reports whether a request is safe to retry after reaching an
 // instance. The default accepts GET, HEAD, OPTIONS, TRACE, PUT, DELETE and any request with an
@@ -117,12 +119,12 @@ func isIdempotent(r *http.Request) bool {
 
 // RoundTrip sends req to an instance of the service named by the URL's host.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	x := &exchange{t: t, req: req, service: req.URL.Hostname(), body: newReplayableBody(req)}
+	x := &exchange{transport: t, req: req, service: req.URL.Hostname(), body: newReplayableBody(req)}
 	defer x.body.release()
 	if x.service == "" {
 		return nil, errors.New("cannot send the request: the URL has no host to use as the service name")
 	}
-	pick, err := t.r.Pick(x.service, t.pick...)
+	pick, err := t.r.Pick(x.service, t.pickOptions...)
 	if err != nil {
 		return nil, err
 	}
@@ -131,19 +133,19 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // exchange is one request and all its attempts.
 type exchange struct {
-	t       *Transport
-	req     *http.Request
-	service string
-	body    *replayableBody
-	tried   []resolver.Option // excludes the instances already tried
-	counted int               // attempts that count toward the transport's maxAttempts
+	transport       *Transport
+	req             *http.Request
+	service         string
+	body            *replayableBody
+	exclusions      []resolver.Option // excludes the instances already tried
+	countedAttempts int               // attempts that count toward the transport's maxAttempts
 }
 
 // run sends the request to the picked instance, and retries failures on others while allowed.
 func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 	for {
 		a := x.attempt(pick)
-		if a.final() {
+		if a.isFinal() {
 			return a.deliver()
 		}
 		next, ok := x.pickRetry(a)
@@ -155,25 +157,25 @@ func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 	}
 }
 
-// pickRetry picks another instance after attempt a failed. It returns false if it cannot retry.
-func (x *exchange) pickRetry(a *attempt) (resolver.Pick, bool) {
-	free := a.outcome == resolver.Refused || a.outcome == resolver.Stale || a.unsent
-	retryable := a.unsent || x.t.idempotent(x.req)
-	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.tried) >= maxCandidates || !free && x.counted >= x.t.maxAttempts {
+// pickRetry picks another instance after a failed attempt. It returns false if it cannot retry.
+func (x *exchange) pickRetry(failed *attempt) (resolver.Pick, bool) {
+	free := failed.outcome == resolver.Refused || failed.outcome == resolver.Stale || failed.unsent
+	retryable := failed.unsent || x.transport.idempotent(x.req)
+	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.exclusions) >= maxCandidates || !free && x.countedAttempts >= x.transport.maxAttempts {
 		return resolver.Pick{}, false
 	}
-	options := slices.Concat(x.t.pick, x.tried)
+	options := slices.Concat(x.transport.pickOptions, x.exclusions)
 	if !free { // only attempts that put load on the service use the budget
 		options = append(options, resolver.Retry())
 	}
-	pick, err := x.t.r.Pick(x.service, options...)
+	pick, err := x.transport.r.Pick(x.service, options...)
 	return pick, err == nil
 }
 
 // attempt sends the request to one instance.
 func (x *exchange) attempt(pick resolver.Pick) *attempt {
 	a := &attempt{exchange: x, pick: pick, start: time.Now()}
-	x.tried = append(x.tried, pick.Exclude())
+	x.exclusions = append(x.exclusions, pick.Exclude())
 	out, err := rewriteRequest(x.req, pick.Address())
 	if err != nil {
 		a.err, a.unsent = err, true
@@ -188,7 +190,7 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 	a.send(out)
 	a.classify()
 	if !a.unsent && a.outcome != resolver.Stale {
-		x.counted++
+		x.countedAttempts++
 	}
 	return a
 }

@@ -39,16 +39,16 @@ func New(r *resolver.Resolver) prometheus.Collector {
 	c.addGlobalMetric("events_dropped_total", "Events dropped because the observer was too slow.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.DroppedEvents) })
 	c.addGlobalMetric("panics_total", "Panics recovered in the resolver or its callbacks.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Panics) })
 	c.addGlobalMetric("persisted", "Whether cached endpoints are being written to disk successfully (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolToFloat(s.PersistError == "") })
-	c.addPerService("view_epoch", "Election number of the leader that published the current endpoint list, or 0 if there is none.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Epoch) })
-	c.addPerService("view_counter", "Version of the current endpoint list. Comparable only while view_epoch is unchanged.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Counter) })
-	c.addPerService("view_from_disk", "Whether the current endpoint list was loaded from disk and not yet refreshed (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Source == resolver.SourceDisk) })
-	c.addPerService("view_guarded", "Whether the client retains removed endpoints because an update left too few (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.NackReason != "") })
-	c.addPerService("subscription_rejected", "Whether the control plane rejected the subscription (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.RejectReason != "") })
-	c.addPerService("fallback", "Whether fallback addresses are in use because no endpoint list has been received (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Fallback) })
-	c.addPerService("endpoints", "Endpoints in rotation.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Endpoints) })
-	c.addPerService("degraded_confidence_zones", "Zones in which health is ignored because too few endpoints are healthy.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.DegradedZones)) })
-	c.addPerService("ejected", "Endpoints currently ejected by this client.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
-	c.addPerService("ejections_total", "Endpoint ejections by this client.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Ejections) })
+	c.addServiceMetric("view_epoch", "Election number of the leader that published the current endpoint list, or 0 if there is none.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Epoch) })
+	c.addServiceMetric("view_counter", "Version of the current endpoint list. Comparable only while view_epoch is unchanged.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Counter) })
+	c.addServiceMetric("view_from_disk", "Whether the current endpoint list was loaded from disk and not yet refreshed (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Source == resolver.SourceDisk) })
+	c.addServiceMetric("view_guarded", "Whether the client retains removed endpoints because an update left too few (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.NackReason != "") })
+	c.addServiceMetric("subscription_rejected", "Whether the control plane rejected the subscription (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.RejectReason != "") })
+	c.addServiceMetric("fallback", "Whether fallback addresses are in use because no endpoint list has been received (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Fallback) })
+	c.addServiceMetric("endpoints", "Endpoints in rotation.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Endpoints) })
+	c.addServiceMetric("degraded_confidence_zones", "Zones in which health is ignored because too few endpoints are healthy.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.DegradedZones)) })
+	c.addServiceMetric("ejected", "Endpoints currently ejected by this client.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
+	c.addServiceMetric("ejections_total", "Endpoint ejections by this client.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Ejections) })
 	return c
 }
 
@@ -60,7 +60,7 @@ func (c *collector) addGlobalMetric(name, help string, kind prometheus.ValueType
 	c.global = append(c.global, resolverMetric{newMetricDesc(name, help), kind, value})
 }
 
-func (c *collector) addPerService(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
+func (c *collector) addServiceMetric(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
 	c.services = append(c.services, serviceMetric{newMetricDesc(name, help, "service"), kind, value})
 }
 

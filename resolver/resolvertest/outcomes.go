@@ -17,7 +17,7 @@ import (
 // evidenceServer records the outcomes that clients report.
 type evidenceServer struct {
 	pb.UnimplementedEvidenceServiceServer
-	p *Server
+	server *Server
 }
 
 func (e *evidenceServer) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportOutcomesRequest, pb.ReportOutcomesResponse]) error {
@@ -29,7 +29,7 @@ func (e *evidenceServer) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportO
 		if err != nil {
 			return err
 		}
-		e.p.recordOutcomes(m)
+		e.server.recordOutcomes(m)
 	}
 }
 

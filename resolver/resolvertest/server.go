@@ -185,8 +185,7 @@ func (srv *Server) Restart() error {
 	return nil
 }
 
-// NewIncarnation changes the store ID, so the next Restart simulates a control plane with a new
-// store.
+// NewIncarnation makes the next Restart simulate a control plane whose store was replaced.
 func (srv *Server) NewIncarnation() {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -202,10 +201,10 @@ type serverRun struct {
 // serve starts the view and outcome gRPC services on l in the background.
 func (srv *Server) serve(l net.Listener) *serverRun {
 	s := &serverRun{views: viewstream.New(viewstream.Config{Peer: clientIdentity, Unlimited: true})}
-	s.views.Views.Begin(srv.epoch)
+	s.views.Views.BeginTerm(srv.epoch)
 	g := grpc.NewServer(grpc.Creds(srv.tls))
 	s.views.Register(g)
-	pb.RegisterEvidenceServiceServer(g, &evidenceServer{p: srv})
+	pb.RegisterEvidenceServiceServer(g, &evidenceServer{server: srv})
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = g.Serve(l) }) // returns on Stop
 	s.stop = func() {
@@ -242,7 +241,7 @@ func (srv *Server) issueCertificates() (err error) {
 	if err := a.Issue(k, identity.ID{TrustDomain: a.TrustDomain(), Role: identity.Control, Name: "resolvertest"}); err != nil {
 		return err
 	}
-	srv.tls = k.RoleCredentials(identity.ServerOptions{})
+	srv.tls = k.TLSServerCredentials(identity.ServerOptions{})
 	files, err := a.NewCredential(identity.ID{TrustDomain: a.TrustDomain(), Role: identity.Caller, Name: "test"})
 	if err != nil {
 		return err

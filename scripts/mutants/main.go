@@ -18,12 +18,13 @@ import (
 	"time"
 )
 
-type result string
+// mutantOutcome is the outcome of running a test against deliberately broken source.
+type mutantOutcome string
 
 const (
-	killed       result = "killed"   // the test failed
-	survived     result = "SURVIVED" // the test passed
-	inconclusive result = "ERROR"    // the test did not build, run or finish
+	killed       mutantOutcome = "killed"   // the test failed
+	survived     mutantOutcome = "SURVIVED" // the test passed
+	inconclusive mutantOutcome = "ERROR"    // the test did not build, run or finish
 )
 
 func main() {
@@ -60,12 +61,12 @@ func (m *mutant) matches(filter *regexp.Regexp) bool {
 }
 
 // runAll prints each result as it arrives and returns the totals.
-func runAll(mutants []*mutant, parallel int) map[result]int {
+func runAll(mutants []*mutant, parallel int) map[mutantOutcome]int {
 	var (
 		wg sync.WaitGroup
 		mu sync.Mutex
 	)
-	counts := map[result]int{}
+	counts := map[mutantOutcome]int{}
 	limit := make(chan struct{}, parallel)
 	for _, m := range mutants {
 		limit <- struct{}{}
@@ -140,7 +141,7 @@ func (m *mutant) writeOverlay(dir string) (string, error) {
 
 // classify interprets the output of go test -v. A mutant is killed only if the named test started
 // and then failed or panicked.
-func classify(test, output string) result {
+func classify(test, output string) mutantOutcome {
 	has := func(s string) bool { return strings.Contains(output, s) }
 	switch {
 	case !has("=== RUN   " + test + "\n"), has("panic: test timed out"):

@@ -22,7 +22,7 @@ func TestClassify(t *testing.T) {
 	const started = "=== RUN   TestA\n=== RUN   TestA/b\n"
 	for _, tc := range []struct {
 		name, output string
-		want         result
+		want         mutantOutcome
 	}{
 		{"failure", started + "--- FAIL: TestA (0s)\n    --- FAIL: TestA/b (0s)\n", killed},
 		{"panic", started + "panic: deadlock\n", killed},

@@ -22,8 +22,8 @@ type mutant struct {
 
 // hunk replaces consecutive lines of a file. Lines are stored without indentation.
 type hunk struct {
-	file          string
-	before, after []string
+	file               string
+	oldLines, newLines []string
 }
 
 // parse reads the format described at the top of mutants.txt.
@@ -47,11 +47,11 @@ func parse(text string) ([]*mutant, error) {
 			m.hunks = append(m.hunks, hunk{file: value})
 			h = &m.hunks[len(m.hunks)-1]
 		case prefix == "-" && h != nil:
-			h.before = append(h.before, value)
+			h.oldLines = append(h.oldLines, value)
 		case prefix == "+" && h != nil:
-			h.after = append(h.after, value)
+			h.newLines = append(h.newLines, value)
 		case prefix == "" && h != nil:
-			h.before, h.after = append(h.before, value), append(h.after, value)
+			h.oldLines, h.newLines = append(h.oldLines, value), append(h.newLines, value)
 		default:
 			return nil, fmt.Errorf("mutants.txt:%d: unexpected line %q", i+1, line)
 		}
@@ -88,16 +88,16 @@ func (h hunk) apply(source string) (string, error) {
 	lines := strings.Split(source, "\n")
 	equal := func(line, want string) bool { return strings.TrimSpace(line) == want }
 	start, matches := 0, 0
-	for i := range len(lines) - len(h.before) + 1 {
-		if slices.EqualFunc(lines[i:i+len(h.before)], h.before, equal) {
+	for i := range len(lines) - len(h.oldLines) + 1 {
+		if slices.EqualFunc(lines[i:i+len(h.oldLines)], h.oldLines, equal) {
 			start = i
 			matches++
 		}
 	}
 	if matches != 1 {
-		return "", fmt.Errorf("%s has %d matches, want 1, for:\n%s", h.file, matches, strings.Join(h.before, "\n"))
+		return "", fmt.Errorf("%s has %d matches, want 1, for:\n%s", h.file, matches, strings.Join(h.oldLines, "\n"))
 	}
-	return strings.Join(slices.Replace(lines, start, start+len(h.before), h.after...), "\n"), nil
+	return strings.Join(slices.Replace(lines, start, start+len(h.oldLines), h.newLines...), "\n"), nil
 }
 
 // testSource returns the contents of the file that declares the mutant's top-level test.

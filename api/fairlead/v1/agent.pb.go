@@ -25,7 +25,7 @@ const (
 type PickRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// As in ResolveRequest.
+	// How long to wait for the first view if none is cached, up to 1s. The default is not to wait.
 	Wait *durationpb.Duration `protobuf:"bytes,2,opt,name=wait,proto3" json:"wait,omitempty"`
 	// IDs of instances to skip, such as those already tried.
 	Exclude []string `protobuf:"bytes,3,rep,name=exclude,proto3" json:"exclude,omitempty"`
@@ -237,7 +237,7 @@ func (x *ReportRequest) GetOutcomes() []*PickOutcome {
 type PickOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Pick  string                 `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
-	// One of good, failed, refused, stale and unknown.
+	// One of good, failed, refused, stale (another instance now has the address) and unknown.
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// The approximate size of the request and response.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
@@ -414,7 +414,7 @@ type GetAgentResponse struct {
 	Views  []*CachedView        `protobuf:"bytes,5,rep,name=views,proto3" json:"views,omitempty"`
 	// The identity of the calling workload.
 	Workload  string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
-	PicksOpen uint64 `protobuf:"varint,7,opt,name=picks_open,json=picksOpen,proto3" json:"picks_open,omitempty"`
+	PicksOpen uint64 `protobuf:"varint,7,opt,name=picks_open,json=picksOpen,proto3" json:"picks_open,omitempty"` // Picks whose outcome has not been reported yet.
 	Reported  uint64 `protobuf:"varint,8,opt,name=reported,proto3" json:"reported,omitempty"`
 	Dropped   uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	// The number of requests that service policies denied.
@@ -539,8 +539,8 @@ type CachedView struct {
 	// Either stream or disk. Empty if no view is cached yet.
 	Source     string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	Endpoints  uint32 `protobuf:"varint,4,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	NackReason string `protobuf:"bytes,5,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
-	Rejection  string `protobuf:"bytes,6,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	NackReason string `protobuf:"bytes,5,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"` // Why the agent did not apply the view as sent.
+	Rejection  string `protobuf:"bytes,6,opt,name=rejection,proto3" json:"rejection,omitempty"`                     // Why the server rejected the subscription.
 	// The subscription was rejected because of a capacity limit, not by policy.
 	OverCapacity  bool `protobuf:"varint,7,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -26,9 +26,9 @@ const (
 // persist the highest epoch that they have seen and reject lower ones.
 type Epoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Incarnation   string                 `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Incarnation   string                 `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // The random ID that the store got when it was created.
 	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Nonce         string                 `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	Nonce         string                 `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"` // Random; distinguishes terms that reuse a number.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,12 +157,12 @@ func (x *Version) GetCounter() uint64 {
 type Route struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Sequence uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Sequence uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"` // Increases with every change to the route.
 	Deleted  bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Hosts    []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Hosts    []string               `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"` // The service's DNS names, in lower case and without ports.
 	Splits   []*Split               `protobuf:"bytes,5,rep,name=splits,proto3" json:"splits,omitempty"`
 	Limits   *Limits                `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`
-	// Slots that must not receive requests, although their hosts hold assignment tokens.
+	// Slots that must no longer receive requests, even if a host still offers them.
 	Revoked       []*SlotRange `protobuf:"bytes,7,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -314,8 +314,8 @@ type Split struct {
 	Revision string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Percent  int32                  `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
 	Group    string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Allowed  []string               `protobuf:"bytes,4,rep,name=allowed,proto3" json:"allowed,omitempty"`
-	Tag      string                 `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`
+	Allowed  []string               `protobuf:"bytes,4,rep,name=allowed,proto3" json:"allowed,omitempty"` // The revisions that may serve these requests.
+	Tag      string                 `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`         // If set, the split is also reachable at TAG---HOST.
 	// Queues the group's requests instead of dispatching them.
 	Hold bool `protobuf:"varint,6,opt,name=hold,proto3" json:"hold,omitempty"`
 	// The UID of each revision in allowed, in the same order. Empty matches any UID.
@@ -406,10 +406,10 @@ func (x *Split) GetRevisionUids() []string {
 // Limits holds a route's queue limit and timeouts. Unset fields use the defaults.
 type Limits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	MaxWaiting    int32                  `protobuf:"varint,1,opt,name=max_waiting,json=maxWaiting,proto3" json:"max_waiting,omitempty"`
+	MaxWaiting    int32                  `protobuf:"varint,1,opt,name=max_waiting,json=maxWaiting,proto3" json:"max_waiting,omitempty"` // Queued requests per request group.
 	FirstByte     *durationpb.Duration   `protobuf:"bytes,2,opt,name=first_byte,json=firstByte,proto3" json:"first_byte,omitempty"`
 	Drain         *durationpb.Duration   `protobuf:"bytes,3,opt,name=drain,proto3" json:"drain,omitempty"`
-	Idempotent    bool                   `protobuf:"varint,4,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
+	Idempotent    bool                   `protobuf:"varint,4,opt,name=idempotent,proto3" json:"idempotent,omitempty"` // All requests are safe to retry.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,7 +476,7 @@ func (x *Limits) GetIdempotent() bool {
 type Template struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Command        []string               `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
-	Artifact       string                 `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Artifact       string                 `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"` // The digest of the uploaded program, if any.
 	Env            map[string]string      `protobuf:"bytes,3,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Dir            string                 `protobuf:"bytes,4,opt,name=dir,proto3" json:"dir,omitempty"`
 	ReadyPath      string                 `protobuf:"bytes,5,opt,name=ready_path,json=readyPath,proto3" json:"ready_path,omitempty"`
@@ -485,9 +485,9 @@ type Template struct {
 	RequestTimeout *durationpb.Duration   `protobuf:"bytes,8,opt,name=request_timeout,json=requestTimeout,proto3" json:"request_timeout,omitempty"`
 	Drain          *durationpb.Duration   `protobuf:"bytes,9,opt,name=drain,proto3" json:"drain,omitempty"`
 	ReadyTimeout   *durationpb.Duration   `protobuf:"bytes,10,opt,name=ready_timeout,json=readyTimeout,proto3" json:"ready_timeout,omitempty"`
-	Group          string                 `protobuf:"bytes,11,opt,name=group,proto3" json:"group,omitempty"`
-	Handover       string                 `protobuf:"bytes,12,opt,name=handover,proto3" json:"handover,omitempty"`
-	Idempotent     bool                   `protobuf:"varint,13,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
+	Group          string                 `protobuf:"bytes,11,opt,name=group,proto3" json:"group,omitempty"`            // A request group to share with other revisions, if any.
+	Handover       string                 `protobuf:"bytes,12,opt,name=handover,proto3" json:"handover,omitempty"`      // Either exclusive, or empty if revisions may run at the same time.
+	Idempotent     bool                   `protobuf:"varint,13,opt,name=idempotent,proto3" json:"idempotent,omitempty"` // All requests are safe to retry.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }

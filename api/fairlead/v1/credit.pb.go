@@ -21,8 +21,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// PollRequest is sent by the host. It sends a hello, waits for the welcome, then offers its
-// instances.
+// ExchangeRequest is a message from a host. The host sends a hello, waits for the welcome, then
+// offers its instances.
 type ExchangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
@@ -984,7 +984,7 @@ func (x *CreditReturn) GetCredits() int32 {
 	return 0
 }
 
-// Demand reports how many requests in a group are waiting for a credit. Zero cancels the demand.
+// Demand reports how many requests in a request group wait for a credit. Zero cancels it.
 type Demand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`

@@ -138,7 +138,7 @@ type ListInstancesResponse struct {
 	Instances []*InstanceHealth      `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
 	// False if this replica is not the leader or has no health data yet.
 	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
-	// The fraction guards that have tripped.
+	// The active fraction guards.
 	Guards        []*GuardState  `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
 	Health        *ServiceHealth `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -210,19 +210,19 @@ func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
-// GuardState describes a tripped fraction guard: too few instances of a request group are healthy
-// in a zone.
+// GuardState describes a fraction guard that is active because too few of a request group's
+// instances in a zone are healthy.
 type GuardState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Empty if small zones are pooled.
+	// Empty for the zones with fewer than three instances, which are checked together.
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
 	// One of serve-all, hold and honor.
 	Mode    string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
-	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
+	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"` // Instances that have been ready and are not stopping or removed.
 	// The number of instances whose verdict keeps them in rotation.
 	InRotation int32 `protobuf:"varint,5,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
-	// The number of instances that receive traffic despite their verdict.
+	// The number of instances that receive traffic, healthy or not.
 	Served int32 `protobuf:"varint,6,opt,name=served,proto3" json:"served,omitempty"`
 	// Either accepted or declined. In hold mode, empty means that an operator has yet to decide.
 	Decision      string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"`
@@ -484,9 +484,9 @@ func (x *InstanceHealth) GetHostUnreachable() bool {
 // Confidence describes how much recent evidence supports a verdict.
 type Confidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The evidence classes with recent samples: probes, self, outcomes.
+	// The kinds of evidence with recent samples: probes, self, outcomes.
 	FreshClasses []string `protobuf:"bytes,1,rep,name=fresh_classes,json=freshClasses,proto3" json:"fresh_classes,omitempty"`
-	// The number of classes in the service's capability profile.
+	// How many kinds of evidence the health contract enables.
 	Declared int32 `protobuf:"varint,2,opt,name=declared,proto3" json:"declared,omitempty"`
 	// The age of the newest sample. Unset if there has never been one.
 	Age           *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
@@ -603,18 +603,18 @@ type ExplainInstanceResponse struct {
 	Instance *InstanceHealth        `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	// Describes the deciding rule and its inputs.
 	Explanation string `protobuf:"bytes,3,opt,name=explanation,proto3" json:"explanation,omitempty"`
-	// One line for each evidence class: probes, self, outcomes.
+	// One line for each kind of evidence: probes, self, outcomes.
 	Evidence []string `protobuf:"bytes,4,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	// Describes what would change the verdict.
 	Next string `protobuf:"bytes,5,opt,name=next,proto3" json:"next,omitempty"`
 	// The published version of the view. Empty if there is none.
 	View        string            `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
 	Subscribers []*ViewSubscriber `protobuf:"bytes,7,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
-	// The service's fraction guards that have tripped.
+	// The service's active fraction guards.
 	Guards []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
 	// Absent if no requests were reported recently.
 	RequestStats *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
-	// The data behind explanation and evidence, which are for display only.
+	// The numbers from which the explanation and evidence texts are built.
 	EvidenceSummary *EvidenceSummary `protobuf:"bytes,10,opt,name=evidence_summary,json=evidenceSummary,proto3" json:"evidence_summary,omitempty"`
 	// The rule that prevents ejection despite failed requests, such as peers-fail-too; or empty.
 	EjectionBlocker string `protobuf:"bytes,11,opt,name=ejection_blocker,json=ejectionBlocker,proto3" json:"ejection_blocker,omitempty"`
@@ -1345,9 +1345,9 @@ type HealthContract struct {
 	RecoveryPeriod *int32   `protobuf:"varint,9,opt,name=recovery_period,json=recoveryPeriod,proto3,oneof" json:"recovery_period,omitempty"`
 	// The number of outcomes in ten seconds needed for them to decide the verdict.
 	MinRequestVolume *uint32 `protobuf:"varint,10,opt,name=min_request_volume,json=minRequestVolume,proto3,oneof" json:"min_request_volume,omitempty"`
-	// The time without samples after which an evidence class is stale.
+	// The time without samples after which a kind of evidence is stale.
 	StaleAfter    *int32 `protobuf:"varint,11,opt,name=stale_after,json=staleAfter,proto3,oneof" json:"stale_after,omitempty"`
-	FailWhenStale *bool  `protobuf:"varint,12,opt,name=fail_when_stale,json=failWhenStale,proto3,oneof" json:"fail_when_stale,omitempty"`
+	FailWhenStale *bool  `protobuf:"varint,12,opt,name=fail_when_stale,json=failWhenStale,proto3,oneof" json:"fail_when_stale,omitempty"` // Treats stale evidence as failure.
 	// The duration of slow start: 0 to disable it, or at least 60.
 	Ramp         *int32              `protobuf:"varint,13,opt,name=ramp,proto3,oneof" json:"ramp,omitempty"`
 	Dependencies []*HealthDependency `protobuf:"bytes,14,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
@@ -1566,7 +1566,7 @@ func (x *HealthCheck) GetPath() string {
 	return ""
 }
 
-// HealthProfile selects the evidence classes to evaluate.
+// HealthProfile selects the kinds of evidence to evaluate.
 type HealthProfile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"`
@@ -1729,7 +1729,7 @@ func (*ListProbersRequest) Descriptor() ([]byte, []int) {
 type ListProbersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Probers []*ProberStatus        `protobuf:"bytes,1,rep,name=probers,proto3" json:"probers,omitempty"`
-	// As in ListInstancesResponse.
+	// False if this replica is not the leader or has no health data yet.
 	Observing bool `protobuf:"varint,2,opt,name=observing,proto3" json:"observing,omitempty"`
 	// The number of instances that no prober has capacity for.
 	Unprobed      int32 `protobuf:"varint,3,opt,name=unprobed,proto3" json:"unprobed,omitempty"`
@@ -1795,7 +1795,7 @@ type ProberStatus struct {
 	Connected   bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
 	LastSeenAge *durationpb.Duration   `protobuf:"bytes,4,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
 	Targets     int32                  `protobuf:"varint,5,opt,name=targets,proto3" json:"targets,omitempty"`
-	// The number of targets in other zones that have no prober.
+	// The number of targets that it probes for zones without a prober of their own.
 	CrossZoneTargets int32 `protobuf:"varint,6,opt,name=cross_zone_targets,json=crossZoneTargets,proto3" json:"cross_zone_targets,omitempty"`
 	// The version of the prober's assignment.
 	Assignment uint64 `protobuf:"varint,7,opt,name=assignment,proto3" json:"assignment,omitempty"`
@@ -1803,7 +1803,7 @@ type ProberStatus struct {
 	LastProbeAge *durationpb.Duration `protobuf:"bytes,8,opt,name=last_probe_age,json=lastProbeAge,proto3" json:"last_probe_age,omitempty"`
 	// The prober was unreachable for so long that its targets were reassigned.
 	Expired       bool                   `protobuf:"varint,9,opt,name=expired,proto3" json:"expired,omitempty"`
-	Suspect       bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	Suspect       bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"` // Most of its targets are failing, so the prober may be at fault.
 	SuspectSince  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=suspect_since,json=suspectSince,proto3" json:"suspect_since,omitempty"`
 	SuspectReason string                 `protobuf:"bytes,12,opt,name=suspect_reason,json=suspectReason,proto3" json:"suspect_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1926,7 +1926,7 @@ func (x *ProberStatus) GetSuspectReason() string {
 
 type PrepareDrillRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in StartDrillRequest.
+	// From 5 seconds to 1 hour. The default is 30 seconds.
 	Duration      *durationpb.Duration `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1972,7 +1972,7 @@ func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
 type PrepareDrillResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Duration *durationpb.Duration   `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
-	// The number of connected participants.
+	// The number of connected processes that the drill would disconnect.
 	Participants int32 `protobuf:"varint,2,opt,name=participants,proto3" json:"participants,omitempty"`
 	// Clients without a view and outdated gateways, which may misroute during the outage.
 	Warnings      []*Condition `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -2292,8 +2292,8 @@ type Drill struct {
 	Verdict *DrillVerdict `protobuf:"bytes,10,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	// The warnings of PrepareDrill at the start.
 	Warnings []*Condition `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// The status, after the outage, of the gateways and clients that were routing before it. At most
-	// 1,000 entries, those with violations first.
+	// Compares each gateway and client before and after the outage. At most 1,000 entries, those with
+	// violations first.
 	Routers       []*DrillRouter `protobuf:"bytes,12,rep,name=routers,proto3" json:"routers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2423,7 +2423,7 @@ type DrillRouter struct {
 	After  int32 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// The number of services that it subscribed to before the outage.
 	Services int32 `protobuf:"varint,5,opt,name=services,proto3" json:"services,omitempty"`
-	// The number of those services for which it has the latest view.
+	// The number of subscribed services for which it has the latest view.
 	Current int32 `protobuf:"varint,6,opt,name=current,proto3" json:"current,omitempty"`
 	// The version of a gateway's active route table.
 	Serving     string               `protobuf:"bytes,7,opt,name=serving,proto3" json:"serving,omitempty"`
@@ -2665,7 +2665,7 @@ type DrillVerdict struct {
 	RecoveryTime *durationpb.Duration `protobuf:"bytes,8,opt,name=recovery_time,json=recoveryTime,proto3" json:"recovery_time,omitempty"`
 	// The number of gateways and clients compared before and after the outage.
 	RoutersChecked int32 `protobuf:"varint,9,opt,name=routers_checked,json=routersChecked,proto3" json:"routers_checked,omitempty"`
-	// The largest last_seen_age among them.
+	// The longest time since contact with any checked gateway or client.
 	MaxLastSeenAge *durationpb.Duration `protobuf:"bytes,10,opt,name=max_last_seen_age,json=maxLastSeenAge,proto3" json:"max_last_seen_age,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3011,9 +3011,9 @@ type SubscriberStatus struct {
 	NackReason string `protobuf:"bytes,10,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
 	// The version of the active route table. Set only for gateways.
 	Routes string `protobuf:"bytes,12,opt,name=routes,proto3" json:"routes,omitempty"`
-	// Describes state, for display only.
+	// The state field as text, for display only.
 	Summary string `protobuf:"bytes,13,opt,name=summary,proto3" json:"summary,omitempty"`
-	// Describes how long the subscriber counts as stale. Empty if it is not stale.
+	// Describes what must happen for it to stop counting as stale. Empty if it is not stale.
 	Until string `protobuf:"bytes,14,opt,name=until,proto3" json:"until,omitempty"`
 	// How long the service's policy has denied the subscriber, which may still use its cached view.
 	// Unset if it is allowed.
@@ -3340,11 +3340,11 @@ type Router struct {
 	View        string               `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
 	Connected   bool                 `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
 	LastSeenAge *durationpb.Duration `protobuf:"bytes,8,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
-	// Describes state, for display only.
+	// The state field as text, for display only.
 	Summary string `protobuf:"bytes,9,opt,name=summary,proto3" json:"summary,omitempty"`
 	// Revisions outside the current plan to which it may still send requests.
 	MayRoute []string `protobuf:"bytes,10,rep,name=may_route,json=mayRoute,proto3" json:"may_route,omitempty"`
-	// Describes how long the router counts as stale. Empty if it is not stale.
+	// Describes what must happen for it to stop counting as stale. Empty if it is not stale.
 	Until         string    `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
 	State         SyncState `protobuf:"varint,12,opt,name=state,proto3,enum=fairlead.v1.SyncState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3518,12 +3518,12 @@ type GetPropagationResponse struct {
 	Objectives []*PropagationObjective `protobuf:"bytes,5,rep,name=objectives,proto3" json:"objectives,omitempty"`
 	// Up to ten stale clients, the stalest first.
 	Behind []*SubscriberStatus `protobuf:"bytes,6,rep,name=behind,proto3" json:"behind,omitempty"`
-	// The delay that load shedding imposes on deferred changes. Unset if not shedding.
+	// The delay that load shedding imposes on non-urgent view changes. Unset if not shedding.
 	ShedDelay  *durationpb.Duration `protobuf:"bytes,7,opt,name=shed_delay,json=shedDelay,proto3" json:"shed_delay,omitempty"`
 	ShedReason string               `protobuf:"bytes,8,opt,name=shed_reason,json=shedReason,proto3" json:"shed_reason,omitempty"`
 	// Subscribers that lost their connection and count as stale. They are not included in callers.
 	Disconnected int32 `protobuf:"varint,9,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
-	// The time until the last of them stops being counted.
+	// The time until no disconnected subscriber counts as stale any more.
 	ExpectedWithin *durationpb.Duration `protobuf:"bytes,10,opt,name=expected_within,json=expectedWithin,proto3" json:"expected_within,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3633,7 +3633,7 @@ func (x *GetPropagationResponse) GetExpectedWithin() *durationpb.Duration {
 // term.
 type PropagationLatency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of withdrawal, removal and addition.
+	// One of withdrawal (urgent removal), removal (planned) and addition.
 	Kind         string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Acknowledged int64  `protobuf:"varint,2,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	// Percentiles are rounded up to a histogram bound and capped at the last bound.
@@ -3714,11 +3714,11 @@ type PropagationObjective struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Kind   string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Within *durationpb.Duration   `protobuf:"bytes,2,opt,name=within,proto3" json:"within,omitempty"`
-	// The fraction of due acknowledgements that must arrive in time.
+	// The fraction of acknowledgements that must arrive within the time limit.
 	Target        float64 `protobuf:"fixed64,3,opt,name=target,proto3" json:"target,omitempty"`
 	Due           int64   `protobuf:"varint,4,opt,name=due,proto3" json:"due,omitempty"`
 	InTime        int64   `protobuf:"varint,5,opt,name=in_time,json=inTime,proto3" json:"in_time,omitempty"`
-	Missed        bool    `protobuf:"varint,6,opt,name=missed,proto3" json:"missed,omitempty"`
+	Missed        bool    `protobuf:"varint,6,opt,name=missed,proto3" json:"missed,omitempty"` // The SLO is violated: in_time/due is below target.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3846,7 +3846,7 @@ type ListFlapsResponse struct {
 	Quarantines []*Quarantine `protobuf:"bytes,2,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
 	// How often evidence moved any instance in or out of rotation in the last ten minutes.
 	Changes int32 `protobuf:"varint,3,opt,name=changes,proto3" json:"changes,omitempty"`
-	// As in ListInstancesResponse.
+	// False if this replica is not the leader or has no health data yet.
 	Observing     bool `protobuf:"varint,4,opt,name=observing,proto3" json:"observing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4028,7 +4028,7 @@ type DiffRuntimeResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Sources     []*RuntimeSource       `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
 	Differences []*RuntimeDifference   `protobuf:"bytes,2,rep,name=differences,proto3" json:"differences,omitempty"`
-	// As in ListInstancesResponse.
+	// False if this replica is not the leader or has no health data yet.
 	Observing     bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4334,17 +4334,17 @@ func (x *TestContractRequest) GetSince() *durationpb.Duration {
 type TestContractResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// The proposed contract would have caused additional removals or fraction guard trips.
+	// The proposed contract would have caused additional removals or fraction guard activations.
 	HasRegressions bool                   `protobuf:"varint,2,opt,name=has_regressions,json=hasRegressions,proto3" json:"has_regressions,omitempty"`
 	From           *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To             *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	// The number of observed seconds in the window.
 	Seconds int32 `protobuf:"varint,5,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	// The number of those seconds for which no evidence is retained.
+	// The number of observed seconds for which no evidence is retained.
 	LostSeconds int32 `protobuf:"varint,6,opt,name=lost_seconds,json=lostSeconds,proto3" json:"lost_seconds,omitempty"`
 	// The number of transitions recorded in the window.
 	Recorded int32 `protobuf:"varint,7,opt,name=recorded,proto3" json:"recorded,omitempty"`
-	// The number of those transitions that replaying the current contract reproduces.
+	// The number of recorded transitions that replaying the current contract reproduces.
 	Reproduced int32 `protobuf:"varint,8,opt,name=reproduced,proto3" json:"reproduced,omitempty"`
 	// The removals under the proposed contract, oldest first.
 	Removals []*ReplayedRemoval `protobuf:"bytes,9,rep,name=removals,proto3" json:"removals,omitempty"`
@@ -4557,12 +4557,12 @@ func (x *ReplayedRemoval) GetAlsoUnderCurrent() bool {
 	return false
 }
 
-// ReplayedGuardTrip is a fraction guard trip that the proposed contract would have caused.
+// ReplayedGuardTrip is an activation of the fraction guard under the proposed health contract.
 type ReplayedGuardTrip struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	Group string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	// Empty if small zones are pooled.
+	// Empty for the zones with fewer than three instances, which are checked together.
 	Zone             string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	InRotation       int32  `protobuf:"varint,4,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
 	Counted          int32  `protobuf:"varint,5,opt,name=counted,proto3" json:"counted,omitempty"`
@@ -5153,7 +5153,7 @@ type ServicePolicy struct {
 	// Either prefer (clients use their own zone while it has capacity) or any.
 	ZonePolicy string       `protobuf:"bytes,2,opt,name=zone_policy,json=zonePolicy,proto3" json:"zone_policy,omitempty"`
 	Guard      *GuardPolicy `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
-	// If set, overrides the ramp of the health contract.
+	// If set, overrides the slow start duration of the health contract.
 	Ramp *RampPolicy `protobuf:"bytes,4,opt,name=ramp,proto3" json:"ramp,omitempty"`
 	// Each entry is ROLE/NAME or ROLE/*. An empty list allows all callers.
 	AllowedCallers []string `protobuf:"bytes,5,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
@@ -5244,8 +5244,8 @@ func (x *ServicePolicy) GetLabels() map[string]string {
 	return nil
 }
 
-// GuardPolicy configures the fraction guard, which trips when too few instances of a request group
-// are healthy in a zone.
+// GuardPolicy configures the fraction guard, which activates when too few instances of a request
+// group are healthy in a zone.
 type GuardPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The minimum healthy fraction, from 0.1 to 1.
@@ -5357,7 +5357,7 @@ func (x *RampPolicy) GetSteps() []float64 {
 type DecideGuardRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// The group and zone of the guard. Empty selects all guards that await a decision.
+	// The request group and zone of the fraction guard. An empty field matches any value.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Zone  string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	// If true, unhealthy instances are withdrawn. Otherwise they stay in rotation. The decision
@@ -5469,7 +5469,8 @@ func (x *DecideGuardResponse) GetDecided() []*GuardState {
 	return nil
 }
 
-// FieldChange is a changed setting, with JSON values, or a guard decision. Empty means unset.
+// FieldChange records a changed setting or fraction guard decision. Settings have JSON values;
+// empty means unset.
 type FieldChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Field         string                 `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
@@ -5530,7 +5531,7 @@ func (x *FieldChange) GetNew() string {
 	return ""
 }
 
-// EvidenceSummary holds the numbers behind a verdict. A class with no samples has no age.
+// EvidenceSummary holds the numbers behind a verdict. An age is unset if there are no samples.
 type EvidenceSummary struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	ProbeAge          *durationpb.Duration   `protobuf:"bytes,1,opt,name=probe_age,json=probeAge,proto3" json:"probe_age,omitempty"`

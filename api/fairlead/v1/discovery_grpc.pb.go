@@ -75,7 +75,7 @@ type DiscoveryAPIServiceClient interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error)
-	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
+	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(ctx context.Context, in *ListSubscribersRequest, opts ...grpc.CallOption) (*ListSubscribersResponse, error)
@@ -346,7 +346,7 @@ type DiscoveryAPIServiceServer interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error)
-	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
+	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *ListSubscribersRequest) (*ListSubscribersResponse, error)

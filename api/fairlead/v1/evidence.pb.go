@@ -159,8 +159,8 @@ type InstanceOutcomes struct {
 	Refused uint32 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	// The request and response bytes exchanged with the instance.
 	Bytes uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// The failed attempts that the caller abandoned while the instance sent no data to any caller and
-	// its peers were responding.
+	// Failed attempts in which the caller gave up on a hung instance. An instance is hung if it sends
+	// no data to any caller while its peers respond.
 	Unanswered uint32 `protobuf:"varint,6,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
 	// Total duration of the attempts that ended, whatever their result.
 	BusyMicros uint64 `protobuf:"varint,7,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
@@ -397,8 +397,8 @@ type MergedOutcomes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Total    *MergedPart            `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
-	// Reporters whose requests to the service mostly failed, by zone and again by revision, and the
-	// remaining reporters. All three are absent if there are no such reporters.
+	// The total, split by reporter. Reporters whose requests mostly failed appear in both zones and
+	// revisions; the rest are in healthy_callers. All three are absent if none mostly failed.
 	Zones          []*MergedPart `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
 	Revisions      []*MergedPart `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	HealthyCallers *MergedPart   `protobuf:"bytes,5,opt,name=healthy_callers,json=healthyCallers,proto3" json:"healthy_callers,omitempty"`
@@ -505,7 +505,7 @@ func (x *MergedOutcomes) GetLatency() []uint64 {
 	return nil
 }
 
-// FailureSource sums the reports of one identity that contained failures.
+// FailureSource sums one client identity's reports, counting only reports with failures.
 type FailureSource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ROLE/NAME, from the reporter's certificate.
@@ -587,18 +587,18 @@ func (x *FailureSource) GetExpected() uint64 {
 // MergedPart aggregates the outcomes from a subset of an instance's reporters.
 type MergedPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A 1-based index into the batch's callers. It is 0 if the name is empty or did not fit.
+	// The reporters' zone or revision, as a 1-based index into ReportMergedRequest.callers. It is 0
+	// if the name is empty or did not fit.
 	Caller uint32 `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	Ok     uint32 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
 	Failed uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Bit sets of all reporters, those with more failures here than at other instances, and those
-	// whose connections were refused.
+	// Bit set of all reporters.
 	Reporters        uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	FailingReporters uint64 `protobuf:"fixed64,5,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"`
-	RefusedReporters uint64 `protobuf:"fixed64,6,opt,name=refused_reporters,json=refusedReporters,proto3" json:"refused_reporters,omitempty"`
-	// Results from reporters that also called other instances, and the failures expected among them
-	// at those instances' rate, in thousandths.
+	FailingReporters uint64 `protobuf:"fixed64,5,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"` // Those with more failures here than at other instances.
+	RefusedReporters uint64 `protobuf:"fixed64,6,opt,name=refused_reporters,json=refusedReporters,proto3" json:"refused_reporters,omitempty"` // Those whose connections were refused.
+	// The number of outcomes from reporters that also called other instances.
 	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
+	// The failures expected among the compared outcomes at the peers' error rate, in thousandths.
 	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
 	// The identities that reported the most failures; at most 8.
 	Sources []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
@@ -712,7 +712,7 @@ func (x *MergedPart) GetUnanswered() uint32 {
 type MergedGroup struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Revision bool                   `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision bool                   `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // Whether caller names a revision rather than a zone.
 	// As in MergedPart. A group with 0 only indicates that unnamed callers made requests.
 	Caller  uint32 `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
 	Results uint64 `protobuf:"varint,4,opt,name=results,proto3" json:"results,omitempty"`
@@ -1366,7 +1366,7 @@ func (x *ProbeAssignment) GetDropped() []uint32 {
 
 type ProbeTarget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A handle that identifies the target on this stream.
+	// A number that identifies the target on this stream.
 	Instance uint32 `protobuf:"varint,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Id       string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// A host:port pair.

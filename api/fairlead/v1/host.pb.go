@@ -455,7 +455,7 @@ type InstanceReport struct {
 	Detail            string               `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
 	LastLines         []string             `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
 	ExitStatus        string               `protobuf:"bytes,13,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
-	Adopted           bool                 `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"`
+	Adopted           bool                 `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"` // Taken over from an earlier host process.
 	RevisionUid       string               `protobuf:"bytes,15,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	// The exit status and last log line of the slot's previous process. Empty if there was none or it
 	// was stopped deliberately.
@@ -1482,12 +1482,12 @@ type AssignCommand struct {
 	Revision          string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Group             string                 `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	Template          *Template              `protobuf:"bytes,5,opt,name=template,proto3" json:"template,omitempty"`
-	RestartGeneration int32                  `protobuf:"varint,6,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"`
+	RestartGeneration int32                  `protobuf:"varint,6,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"` // The host replaces the process when this increases.
 	MinReady          *durationpb.Duration   `protobuf:"bytes,7,opt,name=min_ready,json=minReady,proto3" json:"min_ready,omitempty"`
 	// Distinguishes revisions that reuse a name. A process with another UID is stopped immediately.
 	// Empty matches any UID.
 	RevisionUid string `protobuf:"bytes,8,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
-	// Signed proof of this assignment, which the host presents with every claim about the slot.
+	// Signed proof of this assignment. The host includes it in the slot's reports, offers and logs.
 	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1729,7 +1729,7 @@ type LogRequest struct {
 	Instance  string `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
 	TailLines int32  `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
 	Follow    bool   `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
-	Cancel    bool   `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	Cancel    bool   `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"` // Ends the upload with this ID.
 	// Only this revision; empty means all.
 	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	// UIDs of the revisions whose retained logs are included.

@@ -248,7 +248,7 @@ type DeployRequest struct {
 	// Pins traffic to the current revisions, so that the new one gets 0%.
 	NoTraffic bool   `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
 	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
-	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`
+	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
 	// If set, traffic replaces the desired traffic split, including tags.
 	SetTraffic    bool             `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
 	Traffic       []*TrafficTarget `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
@@ -429,9 +429,9 @@ type WatchDeploymentRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Service    string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Generation int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The kind of change to wait for: deploy, scale or restart. Other work for the generation, such
-	// as retrying an earlier deploy, is ignored. Empty waits for all work. The kinds pause, resume
-	// and abort watch an earlier generation's rollout until it is paused, finished or undone.
+	// The kind of change to wait for: deploy, scale or restart. Empty waits for all of the
+	// generation's work. With pause, resume or abort, the call waits until the rollout in progress is
+	// paused, finished or undone, respectively.
 	Kind          string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -655,7 +655,7 @@ type DeploymentResult struct {
 	Hint string `protobuf:"bytes,9,opt,name=hint,proto3" json:"hint,omitempty"`
 	// Classifies a failure; see DeploymentStatus.reason_code.
 	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// The data behind serving.
+	// The traffic split that the serving field describes.
 	Traffic       []*TrafficStatus `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,8 +815,8 @@ func (x *GetServiceRequest) GetService() string {
 type GetServiceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service *Service               `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// The settings that a new deploy inherits. Set only while service holds the changes of a deploy
-	// or rollback that has not succeeded.
+	// The last settings that were deployed successfully, which a new deploy inherits. Set only if the
+	// latest deploy or rollback has not succeeded.
 	LastSuccessful *Service `protobuf:"bytes,2,opt,name=last_successful,json=lastSuccessful,proto3" json:"last_successful,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1057,7 +1057,7 @@ type ServiceSummary struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Service            string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Generation         int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
+	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"` // The last generation that was applied.
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
 	Revision           string                 `protobuf:"bytes,6,opt,name=revision,proto3" json:"revision,omitempty"`
 	Health             *ServiceHealth         `protobuf:"bytes,10,opt,name=health,proto3" json:"health,omitempty"`
@@ -1391,7 +1391,7 @@ type GetStatusResponse struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Service            string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Generation         int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
+	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"` // The last generation that was applied.
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
 	// The traffic split committed to the catalog.
 	Traffic    []*TrafficStatus  `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
@@ -1724,8 +1724,8 @@ func (x *ViewSubscriber) GetDeniedFor() *durationpb.Duration {
 	return nil
 }
 
-// MissingCredits counts the credits of live instances that are owned by a gateway that their hosts
-// cannot reach. Other gateways cannot use those credits.
+// MissingCredits counts the credits held by a gateway that hosts cannot reach. Other gateways
+// cannot use those credits.
 type MissingCredits struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Gateway string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
@@ -3668,8 +3668,7 @@ func (x *ExplainServiceResponse) GetHealth() *ServiceHealth {
 
 type ExplainSection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Title, e.g. desired, saga, catalog, routes, gateways, processes,
-	// differences, revisions, actions.
+	// Such as desired, rollout, applied, routes, gateways, processes or actions.
 	Title         string       `protobuf:"bytes,1,opt,name=title,proto3" json:"title,omitempty"`
 	Lines         []*Condition `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3824,9 +3823,9 @@ type Event struct {
 	Attempt    int32                  `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Kind       string                 `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
 	Text       string                 `protobuf:"bytes,6,opt,name=text,proto3" json:"text,omitempty"`
-	// A stable code and the data in text; see Condition.
+	// A stable CamelCase code for the event.
 	Reason        string            `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
-	Details       map[string]string `protobuf:"bytes,8,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Details       map[string]string `protobuf:"bytes,8,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // The names and numbers in text.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5276,7 +5275,7 @@ type GetInfoResponse struct {
 	Epoch         string                 `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Leading       bool                   `protobuf:"varint,4,opt,name=leading,proto3" json:"leading,omitempty"`
 	Store         string                 `protobuf:"bytes,5,opt,name=store,proto3" json:"store,omitempty"`
-	Guarantee     string                 `protobuf:"bytes,6,opt,name=guarantee,proto3" json:"guarantee,omitempty"`
+	Guarantee     string                 `protobuf:"bytes,6,opt,name=guarantee,proto3" json:"guarantee,omitempty"` // Describes the store's durability.
 	Alerts        []*Condition           `protobuf:"bytes,7,rep,name=alerts,proto3" json:"alerts,omitempty"`
 	GatewayUrl    string                 `protobuf:"bytes,8,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`
 	Region        string                 `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`

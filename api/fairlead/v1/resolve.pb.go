@@ -82,7 +82,7 @@ type ResolveResponse struct {
 	// EPOCH/COUNTER within the incarnation.
 	Version     string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	Incarnation string `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// Set to published by the control plane, and to stream or disk by an agent.
+	// Where the view came from: "published" on the control plane; "stream" or "disk" on an agent.
 	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
 	// Whether the agent is connected to the control plane.
 	Connected bool `protobuf:"varint,5,opt,name=connected,proto3" json:"connected,omitempty"`

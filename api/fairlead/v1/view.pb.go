@@ -556,7 +556,7 @@ type Heartbeat struct {
 	Hosts []string `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// Queued requests, sorted by service. Services with none are omitted.
 	Waiting []*WaitingRequests `protobuf:"bytes,2,rep,name=waiting,proto3" json:"waiting,omitempty"`
-	// The delay that load shedding imposes on deferred changes, or 0. Set only by view servers.
+	// The delay that load shedding imposes on non-urgent changes, or 0. Set only by view servers.
 	ShedMs uint32 `protobuf:"varint,3,opt,name=shed_ms,json=shedMs,proto3" json:"shed_ms,omitempty"`
 	// The maximum heartbeat interval in both directions; 0 means one second. Set only by view
 	// servers.
@@ -1269,7 +1269,7 @@ type SubscribeHello struct {
 	// The subscriber has no views, so it is admitted first. It is disconnected if it then refers to a
 	// cached view.
 	CacheEmpty bool `protobuf:"varint,10,opt,name=cache_empty,json=cacheEmpty,proto3" json:"cache_empty,omitempty"`
-	// The subscriber cannot use any advertised relay, or knows of none and uses none.
+	// The subscriber has no usable relay: all advertised relays failed, or it knows of none.
 	RelaysFailed  bool `protobuf:"varint,11,opt,name=relays_failed,json=relaysFailed,proto3" json:"relays_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2085,7 +2085,7 @@ type ViewChange struct {
 	// A bit set: 1 for urgent withdrawals, which are forwarded first; 2 for planned removals; 4 for
 	// additions and all other changes.
 	Kind uint32 `protobuf:"varint,12,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Whether deferred changes were withheld because of load shedding.
+	// Whether non-urgent view changes were withheld because of load shedding.
 	Shed bool `protobuf:"varint,13,opt,name=shed,proto3" json:"shed,omitempty"`
 	// Absent if the attributes are those of the base.
 	Attributes *ViewAttributes `protobuf:"bytes,14,opt,name=attributes,proto3" json:"attributes,omitempty"`
@@ -2243,8 +2243,8 @@ type ViewAttributes struct {
 	AllowedCallers []string `protobuf:"bytes,4,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// Disables the clients' preference for their own zone.
 	AnyZone bool `protobuf:"varint,5,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
-	// The fraction of endpoints, in thousandths, that a client keeps in rotation when health would
-	// remove more. 0 means one half; -1 means that there is no floor.
+	// The minimum fraction of endpoints that a client keeps in rotation despite bad health, in
+	// thousandths. 0 means 500; -1 means no minimum.
 	GuardFloor int32 `protobuf:"varint,6,opt,name=guard_floor,json=guardFloor,proto3" json:"guard_floor,omitempty"`
 	// Sorted by name.
 	Tags          []*RouteTag   `protobuf:"bytes,7,rep,name=tags,proto3" json:"tags,omitempty"`
@@ -2504,7 +2504,7 @@ func (x *RouteShare) GetRevisions() []string {
 type RelayTally struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Services []*ServiceTally        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
-	// The time until all subscribers whose admission the relay deferred should have retried. It is
+	// The time until all subscribers that the relay asked to retry later should have done so. It is
 	// set only when that deadline changes.
 	DeferredFor   *durationpb.Duration `protobuf:"bytes,2,opt,name=deferred_for,json=deferredFor,proto3" json:"deferred_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2560,8 +2560,8 @@ type ServiceTally struct {
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// The number of connected subscribers to the service. Zero means that none remain.
 	Subscribers uint32 `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
-	// Counts by last acknowledged version, newest first, excluding subscribers that have acknowledged
-	// none. At most 64 entries; the last includes all older versions.
+	// Subscriber counts by last acknowledged version, newest first. Subscribers with no version are
+	// omitted. There are at most 64 entries; the last includes all older versions.
 	Versions []*VersionTally `protobuf:"bytes,3,rep,name=versions,proto3" json:"versions,omitempty"`
 	// Connected clients that the service's policy denies but that may still use a cached view. They
 	// are not included in subscribers.
@@ -2997,7 +2997,7 @@ type Endpoint struct {
 	// The weight in thousandths. An endpoint with weight 0 must not be used.
 	Weight        uint32  `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
 	Verdict       Verdict `protobuf:"varint,6,opt,name=verdict,proto3,enum=fairlead.v1.Verdict" json:"verdict,omitempty"`
-	HealthUnknown bool    `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
+	HealthUnknown bool    `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"` // The instance's source provides no health signal.
 	Region        string  `protobuf:"bytes,8,opt,name=region,proto3" json:"region,omitempty"`
 	// HEALTH or OVERRIDE if the weight is 0.
 	RemovalReason RemovalReason `protobuf:"varint,9,opt,name=removal_reason,json=removalReason,proto3,enum=fairlead.v1.RemovalReason" json:"removal_reason,omitempty"`
@@ -3102,12 +3102,12 @@ func (x *Endpoint) GetRemovalReason() RemovalReason {
 type ZoneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Empty if small zones are pooled.
+	// Empty for the zones with fewer than three instances, which are checked together.
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// The guard has tripped, so health verdicts are ignored.
+	// Too few instances are healthy, so the fraction guard keeps unhealthy ones in rotation.
 	DegradedConfidence bool   `protobuf:"varint,3,opt,name=degraded_confidence,json=degradedConfidence,proto3" json:"degraded_confidence,omitempty"`
-	Counted            uint32 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
-	InRotation         uint32 `protobuf:"varint,5,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
+	Counted            uint32 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`                         // Instances that have been ready and are not stopping or removed.
+	InRotation         uint32 `protobuf:"varint,5,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"` // The counted instances that are not ineligible.
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }

@@ -34,18 +34,18 @@ type ControlPlane struct {
 	Store  string // PostgreSQL URL; empty selects SQLite
 	CADir  string // empty selects a subdirectory of the data directory
 	Bucket string // artifact storage; empty selects a subdirectory of the data directory
-	// Advertise is the API address given to other members. It defaults to the listen address.
+	// Advertise is the API address given to other processes. It defaults to the listen address.
 	Advertise string
 	// ReplaceCA allows this replica's CA to replace the one recorded in the store.
 	ReplaceCA bool
 	// MinReady is how long an instance must stay live to count as ready; zero means 3 s.
 	MinReady time.Duration
-	// MaxArtifacts is the total size in bytes above which unreferenced artifacts are deleted early;
-	// zero means no limit.
-	MaxArtifacts int64
+	// MaxArtifactBytes is the total size above which unreferenced artifacts are deleted early. Zero
+	// means no limit.
+	MaxArtifactBytes int64
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
-	// ReconnectFloor is how many new client connections per 10 s are always allowed; zero means 500.
+	// ReconnectFloor is the minimum rate limit for new client connections, per 10 s; zero means 500.
 	ReconnectFloor int
 }
 
@@ -109,16 +109,16 @@ type Prober struct {
 type Agent struct {
 	Process
 	Join
-	// Identity is an existing identity directory, used instead of a join token.
-	Identity string
+	// IdentityDir holds an existing certificate and key, which are used instead of a join token.
+	IdentityDir string
 	// Socket and Listen are the Unix and TCP addresses of the agent's API. Listen is used only if
-	// Tokens is set. Ops is the listen address for health checks and metrics.
+	// AccessTokensFile is set. Ops is the listen address for health checks and metrics.
 	Socket, Listen, Ops string
 	Zone                string
 	// Workloads maps the Unix user IDs that may use Socket to program names. Nil allows every user.
 	Workloads map[uint32]string
-	// Tokens is the path of an optional file of "WORKLOAD TOKEN" lines that authenticate TCP clients.
-	Tokens string
+	// AccessTokensFile is an optional file of "WORKLOAD TOKEN" lines that authenticate TCP clients.
+	AccessTokensFile string
 }
 
 // Relay configures `fairlead relay`.

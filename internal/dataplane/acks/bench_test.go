@@ -18,7 +18,7 @@ func BenchmarkMayPick(b *testing.B) {
 			at := func(counter uint64) view.Version { return view.Version{Incarnation: "i", Epoch: 1, Counter: counter} }
 			var views viewwatch.Watch
 			s := New(&views, Config{})
-			views.Begin(e)
+			views.BeginTerm(e)
 			one := &view.Service{Name: "a", Epoch: e, Version: at(1), Endpoints: []view.Endpoint{{ID: "i", Weight: 1000, Verdict: view.Eligible}}}
 			views.Publish(one, viewdiff.Adds)
 			views.Publish(&view.Service{Name: "a", Epoch: e, Version: at(2)}, viewdiff.Removes)

@@ -9,189 +9,192 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// Tally counts the subscribers of a service.
-type Tally struct {
+// SubscriberCounts holds the number of subscribers to a service, in total and by view version.
+type SubscriberCounts struct {
 	Subscribers int
-	// Versions counts them by acknowledged version. Those without a view are in no entry.
-	Versions map[slo.Number]int
+	// Versions counts subscribers by acknowledged version. It omits those that have no view.
+	Versions map[slo.VersionKey]int
 }
 
-// reached counts the subscribers that have acknowledged n or a later version.
-func (t Tally) reached(n slo.Number) (total int) {
+// countAtLeast counts the subscribers that have acknowledged minVersion or a later version.
+func (t SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
 	for version, count := range t.Versions {
-		if !version.Before(n) {
+		if !version.Before(minVersion) {
 			total += count
 		}
 	}
 	return total
 }
 
-// reachedFunc returns a fast lookup of how many subscribers acknowledged at least a given version.
-func (t Tally) reachedFunc() func(slo.Number) int {
+// countAtLeastFunc returns a precomputed equivalent of countAtLeast, for repeated lookups.
+func (t SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
 	versions, sums := t.NewestFirst(), []int{0}
 	for i, v := range versions {
 		sums = append(sums, sums[i]+t.Versions[v])
 	}
-	return func(n slo.Number) int {
+	return func(n slo.VersionKey) int {
 		return sums[sort.Search(len(versions), func(i int) bool { return versions[i].Before(n) })]
 	}
 }
 
 // NewestFirst returns the keys of Versions in descending order.
-func (t Tally) NewestFirst() []slo.Number {
-	return slices.SortedFunc(maps.Keys(t.Versions), func(a, b slo.Number) int { return b.Compare(a) })
+func (t SubscriberCounts) NewestFirst() []slo.VersionKey {
+	return slices.SortedFunc(maps.Keys(t.Versions), func(a, b slo.VersionKey) int { return b.Compare(a) })
 }
 
-// Report tells the leader about a relay's subscribers to one service: how many there are, and which
-// have connected or disconnected since the previous report.
-type Report struct {
-	Tally
-	Service              string
-	Joined, Closed, Lost []uint64 // session IDs: connected, unsubscribed, connection lost
+// RelayReport describes a relay's subscribers to one service, for the leader. It has their current
+// counts, and the connects and disconnects since the previous report.
+type RelayReport struct {
+	SubscriberCounts
+	Service                                  string
+	Subscribed, Unsubscribed, ConnectionLost []uint64 // IDs of sessions with that event
 }
 
 // relayState is what a relay has reported about its subscribers to one service.
 type relayState struct {
-	tally       Tally
-	connections map[uint64]int // by session ID
+	counts      SubscriberCounts
+	connections map[uint64]int // number of open connections, by client session ID
 }
 
-// Relayed returns the subscriber counts last reported by relay s, or zero if s is not a relay.
-func (s *Subscription) Relayed() Tally {
+// RelayedCounts returns the client counts that the subscriber last reported, if it is a relay.
+func (s *Subscription) RelayedCounts() SubscriberCounts {
 	if s.relay == nil {
-		return Tally{}
+		return SubscriberCounts{}
 	}
-	return s.relay.tally
+	return s.relay.counts
 }
 
-// Tally counts a service's subscribers. It counts the clients behind each relay, not the relay.
-func (t *Tracker) Tally(service string) Tally {
+// CountSubscribers counts a service's subscribers, replacing each relay by the clients behind it.
+func (t *Tracker) CountSubscribers(service string) SubscriberCounts {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	if svc := t.services[service]; svc != nil {
 		return svc.countSubscribersByVersion()
 	}
-	return Tally{}
+	return SubscriberCounts{}
 }
 
-func (svc *serviceState) countSubscribersByVersion() Tally {
+func (svc *serviceState) countSubscribersByVersion() SubscriberCounts {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	out := Tally{Subscribers: svc.callers, Versions: map[slo.Number]int{}}
+	out := SubscriberCounts{Subscribers: svc.subscriberCount, Versions: map[slo.VersionKey]int{}}
 	for _, s := range svc.subscriptions {
 		if s.relay != nil {
-			for version, count := range s.relay.tally.Versions {
+			for version, count := range s.relay.counts.Versions {
 				out.Versions[version] += count
 			}
 		} else if !s.applied.IsZero() {
-			out.Versions[slo.NumberOf(s.applied)]++
+			out.Versions[slo.VersionKeyOf(s.applied)]++
 		}
 	}
 	return out
 }
 
 // ApplyReports applies the reports in one message from a relay to that relay's subscriptions.
-func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
+func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
 	lost := map[uint64]bool{}
 	for _, r := range reports {
-		for _, id := range r.Lost {
+		for _, id := range r.ConnectionLost {
 			lost[id] = true
 		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, w := t.Now(), t.joinReconnectGroupLocked(len(lost))
+	now, group := t.Now(), t.joinReconnectGroupLocked(len(lost))
 	for s, r := range reports {
 		if svc := s.service; svc != nil {
-			before, missing := s.relay.tally, s.applySessionChanges(r, t.ensureSessionsLocked(svc.name), w, now)
-			svc.ledger.AcknowledgeTotals(before.reachedFunc(), r.reachedFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
-			svc.callers += r.Subscribers - before.Subscribers
-			s.relay.tally = r.Tally
+			before, missing := s.relay.counts, s.applyConnectionEvents(r, t.ensureSessionsLocked(svc.name), group, now)
+			svc.ackLatency.AcknowledgeTotals(before.countAtLeastFunc(), r.countAtLeastFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
+			svc.subscriberCount += r.Subscribers - before.Subscribers
+			s.relay.counts = r.SubscriberCounts
 		}
 	}
 }
 
-// relayedDisconnection describes a client that lost its connection to relay s and should reconnect
-// with group w. It returns nil if w is nil. Relays do not report versions per client, so the client
-// is assumed to have the oldest view version that the relay reported.
-func (s *Subscription) relayedDisconnection(w *reconnectGroup, now time.Duration) *disconnection {
-	if w == nil {
+// newRelayClientDisconnection returns the record for a client that lost its connection to a relay. s
+// is the relay's subscription. A nil group means that no reconnect is expected, and yields nil.
+func (s *Subscription) newRelayClientDisconnection(group *reconnectGroup, now time.Duration) *disconnection {
+	if group == nil {
 		return nil
 	}
-	a, tally := &disconnection{name: "at " + s.sub.Identity(), since: now, wave: w}, s.relay.tally
-	if v := tally.NewestFirst(); len(v) > 0 && tally.reached(slo.Number{}) == tally.Subscribers {
-		a.applied, a.ledgerPos = v[len(v)-1], v[len(v)-1]
+	a, counts := &disconnection{name: "at " + s.sub.Identity(), disconnectedAt: now, group: group}, s.relay.counts
+	// Relays do not report versions per client, so assume the oldest.
+	if v := counts.NewestFirst(); len(v) > 0 && counts.countAtLeast(slo.VersionKey{}) == counts.Subscribers {
+		a.applied, a.measuredThrough = v[len(v)-1], v[len(v)-1]
 	}
 	return a
 }
 
-// maxRelayedSessions bounds the sessions that are tracked for one service at one relay.
+// maxRelayedSessions limits how many client processes are tracked per service and relay.
 const maxRelayedSessions = 1 << 18
 
-// applySessionChanges applies the connects and disconnects in a relay's report to x. It returns how
-// many client sessions lost their last connection, and expects those to reconnect by w's deadline.
-func (s *Subscription) applySessionChanges(r Report, x *sessions, w *reconnectGroup, now time.Duration) (missing int) {
+// applyConnectionEvents applies the connects and disconnects in a relay's report to sessions. It
+// returns how many clients lost their last connection. Those clients share group's reconnect
+// deadline.
+func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet, group *reconnectGroup, now time.Duration) (disconnected int) {
 	connections := s.relay.connections
 	remove := func(id uint64, a *disconnection) {
 		if connections[id]--; connections[id] == 0 {
 			delete(connections, id)
 		}
-		if x.disconnect(id, a) {
-			missing++
+		if sessions.disconnect(id, a) {
+			disconnected++
 		}
 	}
-	for _, id := range r.Closed {
+	for _, id := range r.Unsubscribed {
 		if connections[id] > 0 {
 			remove(id, nil)
-		} else if ledgerPos, awaited := x.forget(id, true); awaited { // closed while the relay was cut off
-			s.service.ledger.Leave(ledgerPos)
+		} else if measuredThrough, wasAwaited := sessions.stopAwaiting(id, true); wasAwaited { // closed while the relay was cut off
+			s.service.ackLatency.RecordDepartures(measuredThrough, 1)
 		}
 	}
-	for _, id := range r.Joined {
+	for _, id := range r.Subscribed {
 		if len(connections) < maxRelayedSessions {
 			connections[id]++
-			x.connect(id, true, now)
+			sessions.connect(id, true, now)
 		}
 	}
-	a := s.relayedDisconnection(w, now)
-	for _, id := range r.Lost {
+	a := s.newRelayClientDisconnection(group, now)
+	for _, id := range r.ConnectionLost {
 		if connections[id] > 0 {
 			remove(id, a)
 		}
 	}
-	return missing
+	return disconnected
 }
 
-// disconnectRelayed marks all clients of relay s as disconnected in x.
-func (s *Subscription) disconnectRelayed(x *sessions, now time.Duration) {
-	a, missing := s.relayedDisconnection(s.sub.wave, now), 0
+// disconnectRelayClients records that all clients of a relay have gone. s is the relay's
+// subscription.
+func (s *Subscription) disconnectRelayClients(sessions *sessionSet, now time.Duration) {
+	a, missing := s.newRelayClientDisconnection(s.sub.reconnectGroup, now), 0
 	for id, connections := range s.relay.connections {
 		for range connections {
-			if x.disconnect(id, a) {
+			if sessions.disconnect(id, a) {
 				missing++
 			}
 		}
 	}
-	s.service.callers -= s.relay.tally.Subscribers
-	s.service.ledger.LeaveAll(slo.Number{}, max(0, s.relay.tally.Subscribers-missing))
+	s.service.subscriberCount -= s.relay.counts.Subscribers
+	s.service.ackLatency.RecordDepartures(slo.VersionKey{}, max(0, s.relay.counts.Subscribers-missing))
 }
 
-// maxSessionChanges keeps one relay tally well below gRPC's message size limit.
-const maxSessionChanges = 50_000
+// maxConnectionEvents limits the client connects and disconnects that a relay reports in one message,
+// to stay well below gRPC's size limit.
+const maxConnectionEvents = 50_000
 
 // TakeReports returns the per-service subscriber reports that this relay sends to the leader. Each
 // client connect or disconnect is returned only once.
-func (t *Tracker) TakeReports() (reports []Report) {
+func (t *Tracker) TakeReports() (reports []RelayReport) {
 	t.mu.RLock()
 	names := slices.Sorted(maps.Keys(t.services))
 	t.mu.RUnlock()
-	limit := maxSessionChanges
+	limit := maxConnectionEvents
 	for _, name := range names {
-		r := Report{Service: name}
+		r := RelayReport{Service: name}
 		t.mu.RLock() // per service, so that publishing does not wait for the whole scan
 		if svc := t.services[name]; svc != nil {
-			r.Tally = svc.countSubscribersByVersion()
-			limit -= svc.takeSessionChanges(&r, limit)
+			r.SubscriberCounts = svc.countSubscribersByVersion()
+			limit -= svc.takeConnectionEvents(&r, limit)
 		}
 		t.mu.RUnlock()
 		reports = append(reports, r)
@@ -199,9 +202,9 @@ func (t *Tracker) TakeReports() (reports []Report) {
 	return reports
 }
 
-// takeSessionChanges moves up to limit unreported client connects and disconnects into out, and
+// takeConnectionEvents moves up to limit unreported client connects and disconnects into report. It
 // returns how many it moved.
-func (svc *serviceState) takeSessionChanges(out *Report, limit int) int {
+func (svc *serviceState) takeConnectionEvents(report *RelayReport, limit int) int {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
 	left := limit
@@ -210,25 +213,26 @@ func (svc *serviceState) takeSessionChanges(out *Report, limit int) int {
 		taken, *ids, left = (*ids)[:n:n], (*ids)[n:], left-n
 		return taken
 	}
-	out.Lost, out.Closed = take(&svc.lost), take(&svc.closed)
+	report.ConnectionLost, report.Unsubscribed = take(&svc.connectionLost), take(&svc.unsubscribed)
 	for _, s := range svc.subscriptions {
-		if left > 0 && !s.reported && s.sub.Role != RoleGateway && !s.sub.IsRelay() {
-			s.reported, out.Joined = true, append(out.Joined, s.sub.Session)
+		if left > 0 && !s.sentToLeader && s.sub.Role != RoleGateway && !s.sub.IsRelay() {
+			s.sentToLeader, report.Subscribed = true, append(report.Subscribed, s.sub.Session)
 			left--
 		}
 	}
 	return limit - left
 }
 
-// ResetReports makes the next reports include all connected sessions again. A relay calls it for
-// each new stream to the leader, which counts the relay's sessions as missing until then.
+// ResetReports makes TakeReports report every connected client again. A relay calls it after
+// reconnecting to the leader, which considers the relay's clients disconnected until they are
+// reported.
 func (t *Tracker) ResetReports() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, svc := range t.services {
-		svc.lost = nil
+		svc.connectionLost = nil
 		for _, s := range svc.subscriptions {
-			s.reported = false
+			s.sentToLeader = false
 		}
 	}
 }

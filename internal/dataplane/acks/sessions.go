@@ -10,187 +10,185 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// sessions tracks the client processes (one session each) that subscribe to a service, directly or
-// through a relay. A session that loses its last connection is "missing" until it reconnects or its
-// reconnect deadline passes. See docs/adr/0034. It is guarded by Tracker.mu.
-type sessions struct {
-	// connections by session ID. A session has two when it reconnects before its old connection is
-	// known to be dead.
+// sessionSet tracks which of a service's clients are connected and which are expected to reconnect. A
+// session is one client process. It is guarded by Tracker.mu. See docs/adr/0034.
+type sessionSet struct {
+	// connections counts open connections by session ID. An old and a new one can overlap.
 	connections map[uint64]int
-	missing     map[uint64]disconnection
-	// inherited counts the previous leader's sessions that have not returned. Their IDs and
-	// versions are unknown.
-	inherited        int
-	inheritedAbsence disconnection
-	// Overdue sessions missed their reconnect deadline and are no longer waited for. They are kept for
-	// maxAbsence, because the wait resumes if the connection rate limit refuses clients.
-	overdue          map[uint64]disconnection
-	inheritedOverdue int
-	deferrals        *deferrals
-	// catchUpUntil is when the session that returned last must have acknowledged the newest view.
+	awaited     map[uint64]disconnection
+	// The previous leader's sessions that have not reconnected are known only as a count, so they share
+	// one disconnection record.
+	prevLeaderAwaited int
+	prevLeaderRecord  disconnection
+	// Overdue sessions have missed their reconnect deadline. They are kept for maxReconnectWait,
+	// because a later load extends that deadline.
+	overdue           map[uint64]disconnection
+	prevLeaderOverdue int
+	retryDeadline     *atomicDeadline
+	// catchUpUntil is the deadline for reconnected sessions to acknowledge the newest view.
 	catchUpUntil time.Duration
 }
 
 // disconnection describes a client session that lost its connection and is expected to reconnect.
 type disconnection struct {
-	name      string          // for status output
-	applied   slo.Number      // the oldest view that it may be using
-	ledgerPos slo.Number      // it has yet to acknowledge the view versions after this one
-	since     time.Duration   // when it disconnected, by Tracker.Now
-	wave      *reconnectGroup // determines its reconnect deadline
+	name            string          // describes the client in status output
+	applied         slo.VersionKey  // the oldest view that the client may be using
+	measuredThrough slo.VersionKey  // only later versions count toward its acknowledgement latency
+	disconnectedAt  time.Duration   // on the Tracker.Now clock
+	group           *reconnectGroup // determines its reconnect deadline
 }
 
-// maxAbsence is the longest time that a disconnected client can delay stopping an instance.
-const maxAbsence = routing.Grace + routing.MaxExtension
+// maxReconnectWait is the longest time that a disconnected client can delay stopping an instance.
+const maxReconnectWait = routing.AckGracePeriod + routing.MaxGraceExtension
 
-// deadline returns when to stop waiting for a disconnected session, in Tracker.Now time.
-func (x *sessions) deadline(a disconnection) time.Duration {
-	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.retryDeadline()), a.since+maxAbsence)
+// reconnectDeadline returns when to stop waiting for a disconnected client, on the Tracker.Now clock.
+func (x *sessionSet) reconnectDeadline(record disconnection) time.Duration {
+	return min(max(record.group.allAdmittedAt+record.group.slack, x.retryDeadline.load()), record.disconnectedAt+maxReconnectWait)
 }
 
-// deferrals records when all subscribers refused by the connection rate limit should have retried. A
-// refused subscriber has not yet named its services, so this time applies to every disconnected
-// session. It is safe for concurrent use.
-type deferrals struct{ deadline atomic.Int64 }
+// atomicDeadline is a deadline that only moves later. It is safe for concurrent use.
+type atomicDeadline struct{ nanos atomic.Int64 }
 
-func (d *deferrals) retryDeadline() time.Duration { return time.Duration(d.deadline.Load()) }
+// load returns the deadline as an offset from the Tracker's creation.
+func (d *atomicDeadline) load() time.Duration { return time.Duration(d.nanos.Load()) }
 
-// extend moves the retry deadline to now+wait if that is later. wait is capped at maxAbsence.
-func (d *deferrals) extend(now, wait time.Duration) {
-	next := int64(now + min(wait, maxAbsence))
-	for old := d.deadline.Load(); old < next && !d.deadline.CompareAndSwap(old, next); {
-		old = d.deadline.Load()
+// extend moves the deadline to now+wait if that is later. wait is capped at maxReconnectWait.
+func (d *atomicDeadline) extend(now, wait time.Duration) {
+	next := int64(now + min(wait, maxReconnectWait))
+	for old := d.nanos.Load(); old < next && !d.nanos.CompareAndSwap(old, next); {
+		old = d.nanos.Load()
 	}
 }
 
 // reconnectGroup is a set of clients that compete for rate-limited reconnection. They return in
 // random order, so they share one deadline.
 type reconnectGroup struct {
-	admitted time.Duration // when the rate limit will have let all reconnect, by Tracker.Now
-	slack    time.Duration // extra time allowed for failure detection, backoff and jitter
+	allAdmittedAt time.Duration // estimated time of the last reconnect, on the Tracker.Now clock
+	slack         time.Duration // extra time allowed for failure detection, backoff and jitter
 }
 
-// connect records a new connection of client session id. cached means that the client already has the
-// service's endpoints. returned reports whether it was expected to reconnect, in which case it has
-// yet to acknowledge the view versions after ledgerPos.
-func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos slo.Number, returned bool) {
-	x.connections[id]++
-	if x.connections[id] > 1 {
-		return ledgerPos, false
+// connect records a new connection from a client and stops waiting for that client to reconnect. The
+// results are those of stopAwaiting, or zero if the client was already connected.
+func (x *sessionSet) connect(sessionID uint64, hasCachedView bool, now time.Duration) (measuredThrough slo.VersionKey, wasAwaited bool) {
+	x.connections[sessionID]++
+	if x.connections[sessionID] > 1 {
+		return measuredThrough, false
 	}
-	_, overdue := x.overdue[id]
-	overdue = overdue || cached && x.inheritedOverdue > 0
-	if ledgerPos, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.retryDeadline() {
-		x.catchUpUntil = now + routing.Grace
+	_, overdue := x.overdue[sessionID]
+	overdue = overdue || hasCachedView && x.prevLeaderOverdue > 0
+	if measuredThrough, wasAwaited = x.stopAwaiting(sessionID, hasCachedView); wasAwaited || overdue && now < x.retryDeadline.load() {
+		x.catchUpUntil = now + routing.AckGracePeriod
 	}
-	return ledgerPos, returned
+	return measuredThrough, wasAwaited
 }
 
-// forget stops waiting for client session id to reconnect. cached means that the client has cached
-// endpoints, so it may be one of the previous leader's. awaited reports whether it was still being
-// waited for, in which case it has yet to acknowledge the view versions after ledgerPos.
-func (x *sessions) forget(id uint64, cached bool) (ledgerPos slo.Number, awaited bool) {
-	if a, ok := x.missing[id]; ok {
-		delete(x.missing, id)
-		return a.ledgerPos, true
+// stopAwaiting stops waiting for a client to reconnect, and reports whether it was awaited. If so,
+// measurement of its acknowledgement latency resumes after view version measuredThrough.
+func (x *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (measuredThrough slo.VersionKey, wasAwaited bool) {
+	if record, ok := x.awaited[sessionID]; ok {
+		delete(x.awaited, sessionID)
+		return record.measuredThrough, true
 	}
-	if _, ok := x.overdue[id]; ok {
-		delete(x.overdue, id)
-		return ledgerPos, false
+	if _, ok := x.overdue[sessionID]; ok {
+		delete(x.overdue, sessionID)
+		return measuredThrough, false
 	}
-	if cached && x.inheritedOverdue > 0 {
-		x.inheritedOverdue--
+	// An unknown client with a cached view is assumed to come from the previous leader.
+	if hasCachedView && x.prevLeaderOverdue > 0 {
+		x.prevLeaderOverdue--
 	}
-	if cached && x.inherited > 0 {
-		x.inherited--
-		return ledgerPos, true
+	if hasCachedView && x.prevLeaderAwaited > 0 {
+		x.prevLeaderAwaited--
+		return measuredThrough, true
 	}
-	return ledgerPos, false
+	return measuredThrough, false
 }
 
-// disconnect removes one connection of session id, and reports whether it is now expected to
-// reconnect. A nil a means that the session unsubscribed.
-func (x *sessions) disconnect(id uint64, a *disconnection) bool {
-	if x.connections[id]--; x.connections[id] > 0 {
+// disconnect removes one of a client's connections, and reports whether a reconnect is now expected.
+// record describes the connection loss. Pass nil if the client unsubscribed deliberately.
+func (x *sessionSet) disconnect(sessionID uint64, record *disconnection) bool {
+	if x.connections[sessionID]--; x.connections[sessionID] > 0 {
 		return false
 	}
-	delete(x.connections, id)
-	if a != nil {
-		x.missing[id] = *a
+	delete(x.connections, sessionID)
+	if record != nil {
+		x.awaited[sessionID] = *record
 	}
-	return a != nil
+	return record != nil
 }
 
-// anyVersion is later than every published version, so an "older than" filter matches them all.
-var anyVersion = slo.Number{Epoch: ^uint64(0)}
+// maxVersion is later than every published view version.
+var maxVersion = slo.VersionKey{Epoch: ^uint64(0)}
 
-// addStale adds to p the disconnected sessions that may use a view older than n. x may be nil.
-func (x *sessions) addStale(p *routing.StaleCallers, n slo.Number, now time.Duration) {
+// addStale adds to stale the disconnected clients whose view may be older than minVersion. The
+// receiver may be nil.
+func (x *sessionSet) addStale(stale *routing.StaleCallers, minVersion slo.VersionKey, now time.Duration) {
 	if x == nil {
 		return
 	}
 	byName := map[string]int{}
-	add := func(a disconnection, count int) {
-		if left := x.deadline(a) - now; left > 0 {
-			byName[a.name] += count
-			p.Remaining = max(p.Remaining, left)
+	add := func(record disconnection, count int) {
+		if left := x.reconnectDeadline(record) - now; left > 0 {
+			byName[record.name] += count
+			stale.RemainingWait = max(stale.RemainingWait, left)
 		}
 	}
-	if count := x.inherited + x.inheritedOverdue; count > 0 {
-		add(x.inheritedAbsence, count)
+	if count := x.prevLeaderAwaited + x.prevLeaderOverdue; count > 0 {
+		add(x.prevLeaderRecord, count)
 	}
-	for _, absences := range []map[uint64]disconnection{x.missing, x.overdue} {
-		for _, a := range absences {
-			if a.applied.Before(n) {
-				add(a, 1)
+	for _, absences := range []map[uint64]disconnection{x.awaited, x.overdue} {
+		for _, record := range absences {
+			if record.applied.Before(minVersion) {
+				add(record, 1)
 			}
 		}
 	}
 	for name, count := range byName {
-		p.Add(count, func() string { return fmt.Sprintf("%d %s, disconnected", count, name) })
+		stale.Add(count, func() string { return fmt.Sprintf("%d %s, disconnected", count, name) })
 	}
 }
 
-// disconnected summarizes the sessions that are still expected to reconnect. x may be nil.
-func (x *sessions) disconnected(now time.Duration) (p routing.StaleCallers) {
-	x.addStale(&p, anyVersion, now)
-	return p
+// awaitedCallers summarizes the clients that are still expected to reconnect. The receiver may be
+// nil.
+func (x *sessionSet) awaitedCallers(now time.Duration) (stale routing.StaleCallers) {
+	x.addStale(&stale, maxVersion, now)
+	return stale
 }
 
-// reconnectTimeLeft returns the time left until session id's reconnect deadline, or zero. x may be nil.
-func (x *sessions) reconnectTimeLeft(id uint64, now time.Duration) time.Duration {
-	if x == nil || x.missing[id].wave == nil {
+// reconnectTimeLeft returns the time until a client's deadline, or zero. The receiver may be nil.
+func (x *sessionSet) reconnectTimeLeft(sessionID uint64, now time.Duration) time.Duration {
+	if x == nil || x.awaited[sessionID].group == nil {
 		return 0
 	}
-	return max(0, x.deadline(x.missing[id])-now)
+	return max(0, x.reconnectDeadline(x.awaited[sessionID])-now)
 }
 
-// expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
-// keyed by the view version after which their acknowledgements were still outstanding.
-func (x *sessions) expire(now time.Duration) map[slo.Number]int {
-	expired := map[slo.Number]int{}
-	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {
-		expired[slo.Number{}] = x.inherited
-		x.inheritedOverdue, x.inherited = x.inherited, 0
+// expire marks sessions past their reconnect deadline as overdue. It returns the number of newly
+// overdue sessions, grouped by disconnection.measuredThrough.
+func (x *sessionSet) expire(now time.Duration) map[slo.VersionKey]int {
+	expired := map[slo.VersionKey]int{}
+	if x.prevLeaderAwaited > 0 && now >= x.reconnectDeadline(x.prevLeaderRecord) {
+		expired[slo.VersionKey{}] = x.prevLeaderAwaited
+		x.prevLeaderOverdue, x.prevLeaderAwaited = x.prevLeaderAwaited, 0
 	}
-	for id, a := range x.missing {
-		if now >= x.deadline(a) {
-			x.overdue[id] = a
-			expired[a.ledgerPos]++
-			delete(x.missing, id)
+	for sessionID, record := range x.awaited {
+		if now >= x.reconnectDeadline(record) {
+			x.overdue[sessionID] = record
+			expired[record.measuredThrough]++
+			delete(x.awaited, sessionID)
 		}
 	}
-	maps.DeleteFunc(x.overdue, func(_ uint64, a disconnection) bool { return now >= a.since+maxAbsence })
-	if now >= x.inheritedAbsence.since+maxAbsence {
-		x.inheritedOverdue = 0
+	maps.DeleteFunc(x.overdue, func(_ uint64, record disconnection) bool { return now >= record.disconnectedAt+maxReconnectWait })
+	if now >= x.prevLeaderRecord.disconnectedAt+maxReconnectWait {
+		x.prevLeaderOverdue = 0
 	}
 	return expired
 }
 
-// disconnectedCount counts the disconnected sessions that are not yet marked as overdue. x may be nil.
-func (x *sessions) disconnectedCount() int {
+// disconnectedCount counts the disconnected sessions not marked as overdue. The receiver may be nil.
+func (x *sessionSet) disconnectedCount() int {
 	if x == nil {
 		return 0
 	}
-	return len(x.missing) + x.inherited
+	return len(x.awaited) + x.prevLeaderAwaited
 }

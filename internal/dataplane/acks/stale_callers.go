@@ -10,20 +10,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// StaleCallers returns the clients whose cached endpoint lists may still include one of instances. A
-// connected client counts until it acknowledges a list without them, for at most routing.Grace plus
-// its Subscriber.Delay. A disconnected client counts until it reconnects or its reconnect deadline
-// passes. Gateways are not included.
-func (t *Tracker) StaleCallers(service string, instances []string) (p routing.StaleCallers) {
+// StaleCallers returns the clients, other than gateways, that may still route to one of instances. A
+// connected client counts until it acknowledges a view without them, or its time runs out (see
+// Subscriber.ExtraGrace). A disconnected client counts until its reconnect deadline.
+func (t *Tracker) StaleCallers(service string, instances []string) (stale routing.StaleCallers) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	svc, sessions, now := t.services[service], t.sessions[service], t.Now()
 	if len(instances) == 0 {
-		return p
+		return stale
 	}
 	if svc == nil || svc.newest == nil {
-		if sessions.disconnected(now).Empty() && (svc == nil || svc.staleCallers(anyVersion, routing.Grace).Empty()) {
-			return p
+		if sessions.awaitedCallers(now).Empty() && (svc == nil || svc.staleCallers(maxVersion, routing.AckGracePeriod).Empty()) {
+			return stale
 		}
 		return routing.StaleCallers{Reason: "clients that cached endpoints under an earlier leader"}
 	}
@@ -31,45 +30,46 @@ func (t *Tracker) StaleCallers(service string, instances []string) (p routing.St
 	if !out {
 		return routing.StaleCallers{Reason: "the current endpoint list, which still includes the instance"}
 	}
-	version, until := slo.NumberOf(since.View.Version), since.At+routing.Grace
+	version, until := slo.VersionKeyOf(since.View.Version), since.At+routing.AckGracePeriod
 	if sessions != nil {
 		until = max(until, sessions.catchUpUntil)
 	}
-	if now < until+svc.maxDelay {
-		p = svc.staleCallers(version, until-now)
+	if now < until+svc.maxExtraGrace {
+		stale = svc.staleCallers(version, until-now)
 	}
-	sessions.addStale(&p, version, now)
-	p.Scanned += sessions.disconnectedCount()
-	p.Extended = !p.Empty() && now >= since.At+routing.Grace
-	return p
+	sessions.addStale(&stale, version, now)
+	stale.Scanned += sessions.disconnectedCount()
+	stale.GraceExtended = !stale.Empty() && now >= since.At+routing.AckGracePeriod
+	return stale
 }
 
-// staleCallers returns the connected callers that may be using a view older than n. grace is the time
-// left to acknowledge before a subscriber's own delay is added, and may be negative.
-func (svc *serviceState) staleCallers(n slo.Number, grace time.Duration) (p routing.StaleCallers) {
+// staleCallers returns the connected clients whose view may be older than minVersion. It omits
+// clients that have run out of time to acknowledge. Each has graceLeft (possibly negative) plus its
+// ExtraGrace.
+func (svc *serviceState) staleCallers(minVersion slo.VersionKey, graceLeft time.Duration) (stale routing.StaleCallers) {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	p.Scanned, p.Remaining = len(svc.subscriptions), max(0, grace)
+	stale.Scanned, stale.RemainingWait = len(svc.subscriptions), max(0, graceLeft)
 	for _, s := range svc.subscriptions {
-		switch before := slo.NumberOf(s.applied).Before(n); {
-		case s.sub.Role == RoleGateway, grace+s.sub.Delay <= 0:
+		switch before := slo.VersionKeyOf(s.applied).Before(minVersion); {
+		case s.sub.Role == RoleGateway, graceLeft+s.sub.ExtraGrace <= 0:
 		case s.sub.IsRelay():
 			if before && svc.newest != nil {
-				p.Add(1, func() string { return s.sub.Identity() + " itself" })
+				stale.Add(1, func() string { return s.sub.Identity() + " itself" })
 			}
-			behind := s.Relayed().Subscribers - s.Relayed().reached(n)
-			p.Add(behind, func() string { return fmt.Sprintf("%d at %s", behind, s.sub.Identity()) })
+			behind := s.RelayedCounts().Subscribers - s.RelayedCounts().countAtLeast(minVersion)
+			stale.Add(behind, func() string { return fmt.Sprintf("%d at %s", behind, s.sub.Identity()) })
 		case before && (svc.newest != nil || !s.applied.IsZero()):
-			p.Add(1, s.sub.Identity)
-			p.Remaining = max(p.Remaining, grace+s.sub.Delay)
+			stale.Add(1, s.sub.Identity)
+			stale.RemainingWait = max(stale.RemainingWait, graceLeft+s.sub.ExtraGrace)
 		}
 	}
-	return p
+	return stale
 }
 
 // newestFirst iterates over the service's recently published views, newest first.
-func (svc *serviceState) newestFirst() iter.Seq[routing.Published] {
-	return func(yield func(routing.Published) bool) {
+func (svc *serviceState) newestFirst() iter.Seq[routing.PublishedView] {
+	return func(yield func(routing.PublishedView) bool) {
 		for _, r := range slices.Backward(svc.history) {
 			if !yield(r) {
 				return

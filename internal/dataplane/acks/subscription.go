@@ -8,9 +8,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Roles that are tracked differently from ordinary callers.
+// Values of Subscriber.Role that the Tracker treats specially.
 const (
-	// RoleRelay sends no requests itself, and reports the progress of its own subscribers.
+	// RoleRelay forwards views to its own subscribers and reports their acknowledgements.
 	RoleRelay = "relay"
 	// RoleGateway sends requests only where route tables and hosts allow, so stopping an instance does
 	// not wait for it to acknowledge a view.
@@ -22,11 +22,11 @@ type Subscriber struct {
 	Role, Name string
 	// Session is unique to the process, and stays the same when it reconnects.
 	Session uint64
-	// Delay is how much longer than routing.Grace a stop waits for this subscriber to acknowledge,
-	// for example a DNS TTL or a load balancer's deregistration delay.
-	Delay time.Duration
+	// ExtraGrace is added to routing.AckGracePeriod, the time allowed to acknowledge an instance's
+	// removal before the instance is stopped. An example is a DNS TTL.
+	ExtraGrace time.Duration
 
-	wave *reconnectGroup // set by ExpectReconnect
+	reconnectGroup *reconnectGroup // set by ExpectReconnect
 }
 
 // Identity returns "role/name".
@@ -35,45 +35,46 @@ func (s *Subscriber) Identity() string { return s.Role + "/" + s.Name }
 // IsRelay reports whether the subscriber serves views to others.
 func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
 
-// Subscription tracks the view version that one subscriber has acknowledged for one service. The view
-// server allocates it, must not copy it, and must serialize the calls that use it.
+// Subscription tracks the view version that one subscriber has acknowledged for one service. Pass a
+// zero value to [Tracker.Join]. It must not be copied or used concurrently.
 type Subscription struct {
-	sub       *Subscriber
-	service   *serviceState // nil unless joined
-	index     int32         // in service.subscriptions
-	reported  bool          // at a relay: the leader has been sent this session
-	applied   view.Version
-	ledgerPos slo.Number  // it has yet to acknowledge the view versions after this one
-	relay     *relayState // nil unless the subscriber is a joined relay
+	sub             *Subscriber
+	service         *serviceState // nil before Join and after Leave
+	index           int32         // position in service.subscriptions
+	sentToLeader    bool          // relay processes only: included in a RelayReport
+	applied         view.Version
+	measuredThrough slo.VersionKey // only later versions count toward acknowledgement latency
+	relay           *relayState    // nil unless the subscriber is a relay
 }
 
 // Applied returns the version that the subscriber is using, or zero if it has none.
 func (s *Subscription) Applied() view.Version { return s.applied }
 
-// Join starts s as sub's subscription to a service's views (versioned endpoint lists). cached is the
-// version that sub already has, or zero, and sub must acknowledge views published from now on.
-// Joining again only resets the version. s lasts until Leave, or until publishing ends.
-func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached view.Version) {
+// Join subscribes subscriber to a service and initializes subscription. cachedVersion is the view
+// version that the subscriber already has, or zero. The subscription lasts until Leave is called or
+// this process stops publishing views.
+func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, service string, cachedVersion view.Version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if s.applied = cached; s.service != nil {
+	// Joining again only resets the version.
+	if subscription.applied = cachedVersion; subscription.service != nil {
 		return
 	}
 	svc := t.ensureServiceLocked(service)
-	*s = Subscription{sub: sub, service: svc, index: int32(len(svc.subscriptions)), applied: cached}
-	svc.subscriptions = append(svc.subscriptions, s)
-	svc.maxDelay = max(svc.maxDelay, sub.Delay)
+	*subscription = Subscription{sub: subscriber, service: svc, index: int32(len(svc.subscriptions)), applied: cachedVersion}
+	svc.subscriptions = append(svc.subscriptions, subscription)
+	svc.maxExtraGrace = max(svc.maxExtraGrace, subscriber.ExtraGrace)
 	if svc.newest != nil {
-		s.ledgerPos = slo.NumberOf(svc.newest.Version)
+		subscription.measuredThrough = slo.VersionKeyOf(svc.newest.Version)
 	}
-	if sub.IsRelay() {
-		s.relay = &relayState{connections: map[uint64]int{}}
+	if subscriber.IsRelay() {
+		subscription.relay = &relayState{connections: map[uint64]int{}}
 		return
 	}
-	svc.callers++
-	if !t.cfg.Relay && sub.Role != RoleGateway {
-		if ledgerPos, returned := t.ensureSessionsLocked(service).connect(sub.Session, !cached.IsZero(), t.Now()); returned {
-			s.ledgerPos = ledgerPos
+	svc.subscriberCount++
+	if !t.cfg.Relay && subscriber.Role != RoleGateway {
+		if measuredThrough, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
+			subscription.measuredThrough = measuredThrough
 		}
 	}
 }
@@ -86,16 +87,17 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	if svc := s.service; svc != nil {
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		if n := slo.NumberOf(v); s.relay == nil && s.ledgerPos.Before(n) {
-			svc.ledger.Acknowledge(s.ledgerPos, n, 1, t.Now())
-			s.ledgerPos = n
+		if n := slo.VersionKeyOf(v); s.relay == nil && s.measuredThrough.Before(n) {
+			svc.ackLatency.Acknowledge(s.measuredThrough, n, 1, t.Now())
+			s.measuredThrough = n
 		}
 	}
 	s.applied = v
 }
 
-// Leave ends a subscription. mayHaveView means that the subscriber may have cached endpoints. If so,
-// and ExpectReconnect was called, the tracker waits for it until its reconnect deadline.
+// Leave ends a subscription. The tracker then waits for the subscriber to reconnect if
+// ExpectReconnect was called and mayHaveView is true, meaning that it may still route from a cached
+// view.
 func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,11 +106,11 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 		return
 	}
 	if s.relay != nil {
-		s.disconnectRelayed(t.ensureSessionsLocked(svc.name), t.Now())
+		s.disconnectRelayClients(t.ensureSessionsLocked(svc.name), t.Now())
 	} else {
-		svc.callers--
-		if missing := t.disconnectLocked(s, mayHaveView && s.sub.wave != nil); !missing {
-			svc.ledger.Leave(s.ledgerPos)
+		svc.subscriberCount--
+		if missing := t.disconnectLocked(s, mayHaveView && s.sub.reconnectGroup != nil); !missing {
+			svc.ackLatency.RecordDepartures(s.measuredThrough, 1)
 		}
 	}
 	last := len(svc.subscriptions) - 1
@@ -121,21 +123,21 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	}
 }
 
-// disconnectLocked records that a direct subscriber unsubscribed or, if lost, that its connection
-// failed. It reports whether this tracker now waits for it to reconnect.
-func (t *Tracker) disconnectLocked(s *Subscription, lost bool) bool {
+// disconnectLocked records that a directly connected subscriber unsubscribed or lost its connection.
+// It reports whether the tracker now waits for the subscriber to reconnect.
+func (t *Tracker) disconnectLocked(s *Subscription, connectionLost bool) bool {
 	switch sub, svc := s.sub, s.service; {
 	case sub.Role == RoleGateway:
 	case !t.cfg.Relay:
 		var a *disconnection
-		if lost {
-			a = &disconnection{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), ledgerPos: s.ledgerPos, since: t.Now(), wave: sub.wave}
+		if connectionLost {
+			a = &disconnection{name: "of " + sub.Identity(), applied: slo.VersionKeyOf(s.applied), measuredThrough: s.measuredThrough, disconnectedAt: t.Now(), group: sub.reconnectGroup}
 		}
 		return t.ensureSessionsLocked(svc.name).disconnect(sub.Session, a)
-	case s.reported && lost:
-		svc.lost = append(svc.lost, sub.Session)
-	case s.reported:
-		svc.closed = append(svc.closed, sub.Session)
+	case s.sentToLeader && connectionLost:
+		svc.connectionLost = append(svc.connectionLost, sub.Session)
+	case s.sentToLeader:
+		svc.unsubscribed = append(svc.unsubscribed, sub.Session)
 	}
 	return false
 }

@@ -18,57 +18,59 @@ import (
 type Config struct {
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
-	// Relay is set in a relay process, which reports disconnects to the leader and does not wait for
-	// clients to reconnect; see [Tracker.TakeReports].
+	// Relay is true in a relay process. The tracker then reports disconnects to the leader (see
+	// [Tracker.TakeReports]) instead of waiting for clients to reconnect.
 	Relay bool
 }
 
-// Tracker records the view versions that subscribers have acknowledged, for all view servers of a
-// process. It is safe for concurrent use, and callers may hold their own locks.
+// Tracker records the view versions that a process's subscribers have acknowledged. It is safe for
+// concurrent use, and callers may hold their own locks.
 type Tracker struct {
 	cfg       Config
 	startedAt time.Time
-	deferrals deferrals
+	// load is when all rate-limited clients should have retried. It covers every service,
+	// because clients are refused before they name their services.
+	retryDeadline atomicDeadline
 
 	// Acknowledgements hold mu for reading, together with the service's lock, so that services do
 	// not contend with each other. All other changes hold it for writing.
-	mu         sync.RWMutex
-	services   map[string]*serviceState
-	sessions   map[string]*sessions // by service; empty at a relay
-	wave       *reconnectGroup      // the latest group of reconnecting clients
-	rate       int                  // readmissions per admission.Window
-	jitter     time.Duration        // of reconnecting subscribers
-	past       [3]slo.Histogram     // latencies of forgotten services, by kind
-	outputs    []func() slo.Load    // send backlog of each view server
-	shed       time.Duration        // delay of non-urgent changes under overload
-	shedReason string
+	mu             sync.RWMutex
+	services       map[string]*serviceState
+	sessions       map[string]*sessionSet // by service; empty in a relay process
+	reconnectGroup *reconnectGroup        // newly disconnected clients join this group
+	reconnectLimit int                    // connections allowed per admission.Window
+	maxJitter      time.Duration          // longest random delay before a client reconnects
+	pastLatency    [3]slo.Histogram       // of services no longer tracked, by slo.Kind
+	loadSamplers   []func() slo.Load      // see AddLoadSampler
+	shedDelay      time.Duration          // delay of non-urgent changes under overload
+	shedReason     string
 }
 
 // serviceState holds one service's recent views and its subscribers' acknowledgements.
 type serviceState struct {
-	name          string
-	newest        *view.Service
-	history       []routing.Published // the newest is last
-	subscriptions []*Subscription
-	callers       int           // direct subscribers and those at relays
-	maxDelay      time.Duration // the largest Subscriber.Delay so far
-	closed, lost  []uint64      // at a relay: ended sessions that the leader does not know of yet
+	name                         string
+	newest                       *view.Service
+	history                      []routing.PublishedView // the newest is last
+	subscriptions                []*Subscription
+	subscriberCount              int           // includes clients behind relays, but not the relays
+	maxExtraGrace                time.Duration // largest Subscriber.ExtraGrace so far
+	unsubscribed, connectionLost []uint64      // session IDs that this relay has yet to report
 
-	mu     sync.Mutex  // guards ledger and the subscriptions' versions
-	ledger slo.Tracker // measures acknowledgement latency
+	mu         sync.Mutex // guards ackLatency and the subscriptions' versions
+	ackLatency slo.Tracker
 }
 
-// New returns a Tracker that observes views. Call it before attaching any view server to views, so
-// that the tracker knows of a view before a subscriber can use it.
-func New(views *viewwatch.Watch, cfg Config) *Tracker {
+// New returns a Tracker for the views published to watch. Call it before attaching any server to
+// watch, so that the tracker receives each view before subscribers do.
+func New(watch *viewwatch.Watch, cfg Config) *Tracker {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
 	t := &Tracker{
 		cfg: cfg, startedAt: cfg.Clock(),
-		services: map[string]*serviceState{}, sessions: map[string]*sessions{},
+		services: map[string]*serviceState{}, sessions: map[string]*sessionSet{},
 	}
-	views.Attach(viewwatch.Consumer{Publish: t.recordPublishedView, Forget: t.forgetViews, End: t.end})
+	watch.Attach(viewwatch.Consumer{Publish: t.recordPublishedView, Forget: t.forgetViews, End: t.reset})
 	return t
 }
 
@@ -80,35 +82,35 @@ func (t *Tracker) recordPublishedView(v *view.Service, kind viewdiff.ChangeKind)
 	defer t.mu.Unlock()
 	svc, now := t.ensureServiceLocked(v.Name), t.Now()
 	svc.newest = v
-	svc.history = viewwatch.TrimHistory(append(svc.history, routing.Published{View: v, At: now}),
-		func(p routing.Published) *view.Service { return p.View })
-	svc.ledger.Publish(slo.NumberOf(v.Version), kind, svc.callers+t.sessions[v.Name].disconnectedCount(), now)
+	svc.history = viewwatch.TrimHistory(append(svc.history, routing.PublishedView{View: v, At: now}),
+		func(p routing.PublishedView) *view.Service { return p.View })
+	svc.ackLatency.RecordPublication(slo.VersionKeyOf(v.Version), kind, svc.subscriberCount+t.sessions[v.Name].disconnectedCount(), now)
 }
 
 func (t *Tracker) forgetViews(service string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	svc := t.ensureServiceLocked(service)
-	svc.addLatency(&t.past)
-	svc.newest, svc.history, svc.ledger = nil, nil, slo.Tracker{}
+	svc.addLatency(&t.pastLatency)
+	svc.newest, svc.history, svc.ackLatency = nil, nil, slo.Tracker{}
 	if len(svc.subscriptions) == 0 {
 		delete(t.services, service)
 	}
 }
 
-// end discards all view and session state when this process stops publishing views.
-func (t *Tracker) end() {
+// reset discards all view and session state when this process stops publishing views.
+func (t *Tracker) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, svc := range t.services {
-		svc.addLatency(&t.past)
+		svc.addLatency(&t.pastLatency)
 		for _, s := range svc.subscriptions {
 			s.service = nil
 		}
 	}
 	clear(t.services)
 	clear(t.sessions)
-	t.wave, t.shed, t.shedReason = nil, 0, ""
+	t.reconnectGroup, t.shedDelay, t.shedReason = nil, 0, ""
 }
 
 func (t *Tracker) ensureServiceLocked(name string) *serviceState {
@@ -121,6 +123,6 @@ func (t *Tracker) ensureServiceLocked(name string) *serviceState {
 // addLatency adds the service's propagation latencies to sum, which is indexed by change kind.
 func (svc *serviceState) addLatency(sum *[3]slo.Histogram) {
 	for k := range sum {
-		sum[k].Merge(&svc.ledger.Latency[k])
+		sum[k].Merge(&svc.ackLatency.Latency[k])
 	}
 }

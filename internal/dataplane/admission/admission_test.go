@@ -24,14 +24,14 @@ func TestShare_IsFivePercentWithFloor(t *testing.T) {
 		{60_000, 4, 750},
 		{60_000, 10_000, 1},
 	} {
-		if got := admission.Floor(50).Share(c.population, c.servers); got != c.want {
+		if got := admission.MinLimit(50).ServerLimit(c.population, c.servers); got != c.want {
 			t.Errorf("Share(%d, %d) = %d, want %d", c.population, c.servers, got, c.want)
 		}
 	}
 }
 
 func TestAdmit_SmallClusterIsAdmittedImmediately(t *testing.T) {
-	g := admission.New(admission.Floor(50).Share(3, 1))
+	g := admission.New(admission.MinLimit(50).ServerLimit(3, 1))
 	for i := range 50 {
 		if ok, retry := g.Admit(time.Second, admission.LowPriority); !ok {
 			t.Fatalf("subscriber %d was deferred by %s", i, retry)
@@ -136,7 +136,7 @@ func (q *arrivals) Pop() any {
 func TestAdmit_PopulationReturnsAtTheLimitRate(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, population := range []int{1000, 2000, 60_000} {
-		limit := admission.Floor(50).Limit(population)
+		limit := admission.MinLimit(50).RegionLimit(population)
 		peak, last, rejected := storm(t, population, limit, func() time.Duration { return time.Duration(r.Float64() * float64(time.Second)) })
 		need := admission.Window * time.Duration(population) / time.Duration(limit)
 		t.Logf("population %d: peak %d per window, finished after %s (ideal %s), at most %d rejections", population, peak, last, need, rejected)
@@ -160,7 +160,7 @@ func TestAdmit_NeverExceedsLimitInAnyWindow(t *testing.T) {
 		var at []time.Duration
 		for range rapid.IntRange(1, 300).Draw(t, "asked") {
 			now += time.Duration(rapid.IntRange(0, 2000).Draw(t, "ms")) * time.Millisecond
-			c := admission.Class(rapid.IntRange(0, 1).Draw(t, "class"))
+			c := admission.Priority(rapid.IntRange(0, 1).Draw(t, "class"))
 			ok, retry := g.Admit(now, c)
 			if ok != (retry == 0) || retry < 0 || retry > 5*time.Minute {
 				t.Fatalf("Admit = %v with invalid retry delay %s", ok, retry)
@@ -198,7 +198,7 @@ func TestAdmit_EnforcesLoweredLimit(t *testing.T) {
 }
 
 func TestPopulation_IsHourlyPeakAndSurvivesRestart(t *testing.T) {
-	var p admission.Population
+	var p admission.SubscriberEstimate
 	p.Observe(0, 500)
 	p.Observe(59*time.Minute, 20)
 	p.Observe(61*time.Minute, 20)
@@ -210,7 +210,7 @@ func TestPopulation_IsHourlyPeakAndSurvivesRestart(t *testing.T) {
 	if p.Size() != 30 {
 		t.Errorf("after two hours: %d", p.Size())
 	}
-	p = admission.RestorePopulation(60_000, time.Second)
+	p = admission.NewSubscriberEstimate(60_000, time.Second)
 	p.Observe(time.Minute, 3)
 	if p.Size() != 60_000 {
 		t.Errorf("after a restart: %d", p.Size())
@@ -223,7 +223,7 @@ func TestPopulation_IsHourlyPeakAndSurvivesRestart(t *testing.T) {
 
 func TestLimit_IsGreaterOfDefaultFloorAndFivePercent(t *testing.T) {
 	for population, want := range map[int]int{0: 500, 10_000: 500, 10_020: 501, 60_000: 3000} {
-		if got := admission.Floor(0).Limit(population); got != want {
+		if got := admission.MinLimit(0).RegionLimit(population); got != want {
 			t.Errorf("Limit(%d) = %d, want %d", population, got, want)
 		}
 	}

@@ -27,10 +27,10 @@ type Format struct {
 	Version     int    // Load treats other versions as unreadable
 	// Marshal and Unmarshal encode the body. The default is JSON.
 	Marshal   func(any) ([]byte, error)
-	Unmarshal func(body []byte, into any) error
+	Unmarshal func(body []byte, dst any) error
 }
 
-var errNewer = errors.New("the file was written by a newer version of Fairlead")
+var errNewerFormat = errors.New("the file was written by a newer version of Fairlead")
 
 // Encode returns the file content for x.
 func (f Format) Encode(x any) ([]byte, error) {
@@ -42,19 +42,19 @@ func (f Format) Encode(x any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode %s: %w", f.Description, err)
 	}
-	return f.Frame(body), nil
+	return f.AddHeader(body), nil
 }
 
-// Frame prepends the header line to body.
-func (f Format) Frame(body []byte) []byte { return append([]byte(f.header(body)+"\n"), body...) }
+// AddHeader prepends the header line, which holds the version and checksum, to body.
+func (f Format) AddHeader(body []byte) []byte { return append([]byte(f.header(body)+"\n"), body...) }
 
 func (f Format) header(body []byte) string {
 	return fmt.Sprintf("%s %d sha256:%x %d", f.Magic, f.Version, sha256.Sum256(body), len(body))
 }
 
 // Decode verifies and decodes the output of Encode. For a newer format version, the error wraps
-// errNewer.
-func (f Format) Decode(b []byte, into any) error {
+// errNewerFormat.
+func (f Format) Decode(b []byte, dst any) error {
 	head, body, ok := bytes.Cut(b, []byte("\n"))
 	if !ok {
 		return fmt.Errorf("cannot read %s: missing file header", f.Description)
@@ -67,7 +67,7 @@ func (f Format) Decode(b []byte, into any) error {
 		return fmt.Errorf("cannot read %s: unrecognized file header", f.Description)
 	}
 	if version > f.Version {
-		return fmt.Errorf("cannot read %s in format %d: %w", f.Description, version, errNewer)
+		return fmt.Errorf("cannot read %s in format %d: %w", f.Description, version, errNewerFormat)
 	}
 	if version != f.Version {
 		return fmt.Errorf("cannot read %s: format %d is no longer supported", f.Description, version)
@@ -79,56 +79,57 @@ func (f Format) Decode(b []byte, into any) error {
 	if f.Unmarshal != nil {
 		unmarshal = f.Unmarshal
 	}
-	if err := unmarshal(body, into); err != nil {
+	if err := unmarshal(body, dst); err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.Description, err)
 	}
 	return nil
 }
 
-// LoadResult is the outcome of Format.Load.
+// LoadResult is the result of Format.Load.
 type LoadResult struct {
 	Found    bool // the file exists and was decoded
 	ModTime  time.Time
 	Warnings []string
 }
 
-// Load reads and decodes a file. If decoding fails, it renames the file and returns a warning.
-func (f Format) Load(path string, into any) LoadResult {
-	b, written, err := readFile(path)
+// Load decodes the file at path into dst. It renames a corrupt file and returns a warning.
+func (f Format) Load(path string, dst any) LoadResult {
+	b, modTime, err := readFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return LoadResult{}
 	}
 	if err != nil {
 		return LoadResult{Warnings: []string{"cannot read " + f.Description + " on disk: " + err.Error()}}
 	}
-	if err := f.Decode(b, into); err != nil {
+	if err := f.Decode(b, dst); err != nil {
 		return LoadResult{Warnings: []string{MoveCorrupt(path, err)}}
 	}
-	return LoadResult{Found: true, ModTime: written}
+	return LoadResult{Found: true, ModTime: modTime}
 }
 
-func readFile(path string) (content []byte, written time.Time, err error) {
+func readFile(path string) (content []byte, modTime time.Time, err error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, written, err
+		return nil, modTime, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	info, err := f.Stat()
 	if err != nil {
-		return nil, written, err
+		return nil, modTime, err
 	}
 	content = make([]byte, info.Size())
 	_, err = io.ReadFull(f, content)
 	return content, info.ModTime(), err
 }
 
-// MaxCorruptFiles limits the renamed copies of a file. Beyond it, the last copy is overwritten.
+// MaxCorruptFiles is how many corrupt versions of a cache file MoveCorrupt keeps for inspection. At
+// the limit, it overwrites the newest.
 const MaxCorruptFiles = 9
 
 // MoveCorrupt renames an unreadable file and returns a warning for the operator.
 func MoveCorrupt(path string, cause error) string {
 	kind := "unreadable"
-	if errors.Is(cause, errNewer) {
+	if errors.Is(cause, errNewerFormat) {
 		kind = "newer"
 	}
 	var to string
@@ -153,19 +154,19 @@ func (f Format) Save(path string, x any) error {
 	return fsutil.RewriteFile(path, content)
 }
 
-// Origins of the state that a client is using.
+// Where a client got its current routes or views: nowhere yet, its cache file, or a server.
 const (
 	SourceNone   = ""
 	SourceDisk   = "disk"
 	SourceStream = "stream"
 )
 
-// FlushDelay is the wait between a change and its write to disk. It batches changes, and lets their
-// acknowledgements go out first.
+// FlushDelay is how long a client waits before writing a received update to disk. The delay batches
+// writes, and lets the client acknowledge the update first.
 const FlushDelay = 5 * time.Millisecond
 
-// FlushLoop calls flush after each signal on dirty, every second while flush reports failure, and
-// once more when ctx ends.
+// FlushLoop calls flush after each signal on dirty, and a final time when ctx ends. If flush returns
+// false, it is retried every second.
 func FlushLoop(ctx context.Context, dirty <-chan struct{}, flush func() bool) {
 	var retry <-chan time.Time
 	for {

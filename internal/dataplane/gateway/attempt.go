@@ -15,28 +15,27 @@ import (
 type attempt struct {
 	x       *exchange
 	backend *backend
-	c       *upstreamConn // nil until connected
-	head    head
+	conn    *upstreamConn // nil until connected
+	head    responseHead
 	// latency is the time from the end of the request to the final response header. It is zero if the
 	// response came first.
 	latency time.Duration
 	// hasTrailers is set if the response header declares trailers.
 	hasTrailers bool
-	// bodyAttached records that the request body is being, or has been, written to c.
+	// bodyAttached is set once writing the request body to conn has started.
 	bodyAttached bool
 	// responseStarted is set once the first response byte has arrived.
 	responseStarted bool
-	// Counts of reads from this instance, and of responses from all instances that share its queue,
-	// taken before sending. If the client gives up, they show if only this instance was silent.
+	// Snapshots of connPool.reads and groupQueue.responses, taken just before the request is sent.
 	readsBefore, responsesBefore uint64
 	clientWriteFailed            bool
-	// reuse is set if the response is complete and the connection can be pooled.
-	reuse, closed bool
+	reusable                     bool // the response is complete, so conn can be pooled
+	closed                       bool // close has released conn
 }
 
-// try sends the request to its assigned instance and reports whether it should be retried.
-func (x *exchange) try() (retry bool) {
-	a := attempt{x: x, backend: x.ticket.inst.Owner.(*backend)}
+// runAttempt sends the request to its assigned instance and reports whether to retry it.
+func (x *exchange) runAttempt() (retry bool) {
+	a := attempt{x: x, backend: x.entry.inst.UserData.(*backend)}
 	refused, start := false, time.Now()
 	// Finish with the connection before freeing the credit, even if a panic aborts the response.
 	defer func() {
@@ -45,7 +44,7 @@ func (x *exchange) try() (retry bool) {
 		if refused {
 			a.backend.releaseRefused()
 		} else {
-			a.backend.release()
+			a.backend.releaseCredit()
 		}
 	}()
 	err := a.roundTrip()
@@ -53,26 +52,26 @@ func (x *exchange) try() (retry bool) {
 	if err == nil {
 		return false
 	}
-	refused = a.c == nil && errors.Is(err, syscall.ECONNREFUSED)
+	refused = a.conn == nil && errors.Is(err, syscall.ECONNREFUSED)
 	a.close() // close first, so that the count of written bytes is final
 	return a.handleError(err)
 }
 
 // close returns the instance connection to its pool if it is reusable, or else closes it.
 func (a *attempt) close() {
-	if a.c == nil || a.closed {
+	if a.conn == nil || a.closed {
 		return
 	}
 	a.closed = true
-	if a.x.body.detach(a.c, a.reuse) {
-		a.backend.pool.put(a.c)
+	if a.x.body.detach(a.conn, a.reusable) {
+		a.backend.pool.put(a.conn)
 	}
 }
 
 // handleError reports whether the request should be retried. If not, it fails the request.
 func (a *attempt) handleError(err error) bool {
 	x := a.x
-	nothingSent := a.c == nil || a.c.written.Load() == 0
+	nothingSent := a.conn == nil || a.conn.written.Load() == 0
 	switch {
 	case x.canceler.isCanceled():
 		x.handleCanceled()
@@ -90,12 +89,12 @@ func (a *attempt) handleError(err error) bool {
 	}
 	safe := nothingSent || x.idempotent()
 	if nothingSent {
-		x.unsent++
+		x.unsentAttempts++
 	}
 	// Attempts that sent nothing have a higher limit, because many instances can exit at once.
-	withinLimit := x.retries+1-x.unsent <= maxRetries && x.unsent <= maxUnsent
-	if safe && !x.sent1xx && x.body.canReplay() && withinLimit && x.timeUntilDeadline() > 0 {
-		x.ticket.Avoid = a.backend.inst
+	withinLimit := x.retries+1-x.unsentAttempts <= maxRetries && x.unsentAttempts <= maxUnsentAttempts
+	if safe && !x.sent1xx && x.body.canReplay() && withinLimit && time.Until(x.deadline) > 0 {
+		x.entry.Avoid = a.backend.inst
 		return true
 	}
 	x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+describeFailure(err, nothingSent, x.retries))
@@ -121,21 +120,21 @@ func (a *attempt) describeTarget() string {
 	return a.x.describeTarget() + ", revision " + a.backend.inst.Revision + ": instance " + a.backend.inst.ID
 }
 
-// roundTrip sends the request and forwards the response. On error, at most 1xx responses have been
-// forwarded.
+// roundTrip sends the request and forwards the response. If it returns an error, the client has
+// received nothing of the final response.
 func (a *attempt) roundTrip() error {
 	x := a.x
 	c, err := a.backend.pool.get(x.canceler, x.deadline)
 	if err != nil {
 		return err
 	}
-	a.c = c
-	a.snapshotActivity()
+	a.conn = c
+	a.readsBefore, a.responsesBefore = a.backend.pool.reads.Load(), a.backend.queue.responses.Load()
 	// A client disconnect or a body error closes the upstream connection.
 	if !x.canceler.closeOnCancel(c) {
 		return errCanceled
 	}
-	defer x.canceler.release()
+	defer x.canceler.clearCloser()
 	if err := c.tcp.SetDeadline(x.deadline); err != nil {
 		return err
 	}
@@ -160,7 +159,7 @@ func (a *attempt) roundTrip() error {
 	}
 	a.latency = x.body.sinceSent()
 	a.head, a.hasTrailers = h, f.chunked && len(h.header["Trailer"]) > 0
-	return a.respond(f)
+	return a.forwardResponse(f)
 }
 
 // sendBody starts writing the request body. Later calls do nothing: the instance would parse a second
@@ -174,35 +173,35 @@ func (a *attempt) sendBody() error {
 	x.body.start()
 	if x.body.src != nil {
 		// Only the response has a deadline, so that long uploads can finish.
-		if err := a.c.tcp.SetWriteDeadline(time.Time{}); err != nil {
+		if err := a.conn.tcp.SetWriteDeadline(time.Time{}); err != nil {
 			return err
 		}
 	}
-	return x.body.attach(a.c, x.deadline)
+	return x.body.attach(a.conn, x.deadline)
 }
 
 // readResponse forwards 1xx responses and returns the head of the final response.
-func (a *attempt) readResponse() (head, error) {
-	x, c := a.x, a.c
+func (a *attempt) readResponse() (responseHead, error) {
+	x, c := a.x, a.conn
 	for range max1xxResponses + 1 {
 		if !a.bodyAttached {
 			if err := a.awaitContinue(); err != nil {
-				return head{}, err
+				return responseHead{}, err
 			}
 		}
 		if _, err := c.br.Peek(1); err != nil {
-			return head{}, unexpectedEOF(err)
+			return responseHead{}, asUnexpectedEOF(err)
 		}
 		a.responseStarted = true
-		a.backend.shard.responses.Add(1)
+		a.backend.queue.responses.Add(1)
 		h, err := c.readHead()
 		if err != nil {
-			return head{}, unexpectedEOF(err)
+			return responseHead{}, asUnexpectedEOF(err)
 		}
 		switch {
 		case h.status == http.StatusContinue:
 			if err := a.sendBody(); err != nil {
-				return head{}, err
+				return responseHead{}, err
 			}
 		case h.status < 200 && h.status != http.StatusSwitchingProtocols:
 			x.forward1xx(h)
@@ -210,13 +209,13 @@ func (a *attempt) readResponse() (head, error) {
 			return h, x.body.markResponded(c)
 		}
 	}
-	return head{}, fmt.Errorf("%w: more than %d informational responses", errMalformed, max1xxResponses)
+	return responseHead{}, fmt.Errorf("%w: more than %d informational responses", errMalformed, max1xxResponses)
 }
 
 // awaitContinue waits up to continueWait for a response, and sends the body if none arrives.
 func (a *attempt) awaitContinue() error {
-	x, c := a.x, a.c
-	if err := c.tcp.SetReadDeadline(earlier(x.deadline, time.Now().Add(continueWait))); err != nil {
+	x, c := a.x, a.conn
+	if err := c.tcp.SetReadDeadline(earlierTime(x.deadline, time.Now().Add(continueWait))); err != nil {
 		return err
 	}
 	_, err := c.br.Peek(1)
@@ -224,19 +223,19 @@ func (a *attempt) awaitContinue() error {
 		return e
 	}
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		return unexpectedEOF(err)
+		return asUnexpectedEOF(err)
 	}
 	return a.sendBody()
 }
 
-func earlier(a, b time.Time) time.Time {
+func earlierTime(a, b time.Time) time.Time {
 	if a.Before(b) {
 		return a
 	}
 	return b
 }
 
-func unexpectedEOF(err error) error {
+func asUnexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

@@ -20,18 +20,18 @@ var (
 	copyBuffers = sync.Pool{New: func() any { b := make([]byte, copyBufferSize); return &b }}
 )
 
-// body forwards a request body to an instance. A small body is read completely before an instance is
-// assigned. Others are streamed by a goroutine (run) while the response is read, and the first 64 KiB
-// are buffered for retries.
-type body struct {
+// requestBody forwards a request body to an instance. A small body is read completely before an
+// instance is assigned. Other bodies are streamed by a goroutine, which keeps the first 64 KiB for
+// retries.
+type requestBody struct {
 	src     io.ReadCloser // nil if the body is empty or fully buffered
-	size    int64         // 0: none, -1: chunked
+	size    int64         // in bytes; -1 if chunked
 	trailer http.Header   // populated when src reaches EOF
-	// declared is the value of the Trailer header to forward.
-	declared string
-	// hop contains the fields that the client's Connection header marks as hop-by-hop.
-	hop map[string]bool
-	buf *[]byte // backing storage for buffered
+	// declaredTrailers is the value of the Trailer header to forward.
+	declaredTrailers string
+	// hopByHop contains the field names listed in the client's Connection header.
+	hopByHop map[string]bool
+	buf      *[]byte // backing storage for buffered
 
 	mu       sync.Mutex
 	cond     sync.Cond
@@ -44,15 +44,15 @@ type body struct {
 	sent             bool // the whole body was written to the current connection
 	sentAt           time.Time
 	stopped          bool
-	err              error // read error
+	readErr          error
 	started          bool
-	reading          atomic.Bool // the source is not exhausted
+	reading          atomic.Bool // src has not reached EOF
 	done             chan struct{}
 	// abort cancels the request when the body fails.
 	abort func()
-	// timer is used only by run. waiting is set while run is blocked reading from the client.
-	timer   uploadTimer
-	waiting atomic.Bool
+	// timer is used only by the streaming goroutine. awaitingClient is set while it reads src.
+	timer          uploadTimer
+	awaitingClient atomic.Bool
 
 	// deadlineMu serializes changes to the read deadline. It is separate from mu, which is held during
 	// slow writes that must not block the response.
@@ -60,9 +60,9 @@ type body struct {
 	responded  bool // the response has started, so no deadline applies
 }
 
-// prepareBody buffers the request body or sets up streaming. expect means that the client awaits 100
-// Continue. It returns false after sending an error response.
-func (x *exchange) prepareBody(expect bool) bool {
+// prepareBody buffers the request body or sets up streaming. On failure, it sends an error response
+// and returns false.
+func (x *exchange) prepareBody(expectsContinue bool) bool {
 	b := &x.body
 	b.replayable, b.cond.L = true, &b.mu
 	b.size = x.r.ContentLength
@@ -72,8 +72,8 @@ func (x *exchange) prepareBody(expect bool) bool {
 	b.initTrailers(x.r)
 	b.buf = bodyBuffers.Get().(*[]byte)
 	b.buffered = (*b.buf)[:0]
-	if b.size > 0 && b.size <= maxBufferedBody && !expect {
-		return x.readBody()
+	if b.size > 0 && b.size <= maxBufferedBody && !expectsContinue {
+		return x.bufferBody()
 	}
 	// The response may be written while the body is read.
 	if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
@@ -83,7 +83,7 @@ func (x *exchange) prepareBody(expect bool) bool {
 	b.src, b.timer = x.r.Body, uploadTimer{timeout: x.g.cfg.BodyTimeout}
 	b.reading.Store(true)
 	x.watchBody()
-	if !expect {
+	if !expectsContinue {
 		b.start()
 	}
 	return true
@@ -102,8 +102,8 @@ func (x *exchange) watchBody() {
 	go pollDisconnect(ctx, x.body.abort, x.client)
 }
 
-// readBody buffers a small body. It returns false after sending an error response.
-func (x *exchange) readBody() bool {
+// bufferBody reads a small request body. On failure, it sends an error response and returns false.
+func (x *exchange) bufferBody() bool {
 	b := &x.body
 	b.buffered = b.buffered[:b.size]
 	rc := http.NewResponseController(x.w)
@@ -127,7 +127,7 @@ func (x *exchange) readBody() bool {
 }
 
 // start launches the goroutine that streams the request body, if one is needed.
-func (b *body) start() {
+func (b *requestBody) start() {
 	if b.src == nil || b.started {
 		return
 	}
@@ -137,46 +137,46 @@ func (b *body) start() {
 }
 
 // run forwards the body until EOF or an error.
-func (b *body) run() {
+func (b *requestBody) run() {
 	defer close(b.done)
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
-	timer := time.AfterFunc(b.timer.next(), b.onTimeout)
+	timer := time.AfterFunc(b.timer.nextReadTimeout(), b.onTimeout)
 	defer timer.Stop()
 	for {
 		start := time.Now()
-		b.waiting.Store(true)
+		b.awaitingClient.Store(true)
 		n, err := b.src.Read(*buf)
-		b.waiting.Store(false)
+		b.awaitingClient.Store(false)
 		timer.Stop()
 		b.timer.record(n, time.Since(start))
 		if !b.forward((*buf)[:n], err) {
 			return
 		}
-		timer.Reset(b.timer.next())
+		timer.Reset(b.timer.nextReadTimeout())
 	}
 }
 
 // onTimeout cancels a request whose body is too slow, unless the response has started: bidirectional
 // streams may pause.
-func (b *body) onTimeout() {
+func (b *requestBody) onTimeout() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.deadlineMu.Lock()
 	defer b.deadlineMu.Unlock()
-	if b.waiting.Load() && !b.responded && !b.stopped && b.err == nil {
-		b.err = errBodyTimeout
+	if b.awaitingClient.Load() && !b.responded && !b.stopped && b.readErr == nil {
+		b.readErr = errBodyTimeout
 		b.abort()
 	}
 }
 
 // forward buffers and sends the result of one read, and reports whether to continue reading.
-func (b *body) forward(p []byte, err error) bool {
+func (b *requestBody) forward(p []byte, err error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err != nil && err != io.EOF { // the request cannot be completed
-		if !b.stopped && b.err == nil {
-			b.err = err
+		if !b.stopped && b.readErr == nil {
+			b.readErr = err
 			b.abort()
 		}
 		return false
@@ -197,13 +197,13 @@ func (b *body) forward(p []byte, err error) bool {
 		b.eof = true
 		b.reading.Store(false)
 	}
-	b.write(p)
+	b.writeLocked(p)
 	return !b.eof
 }
 
-// write sends p. The caller holds b.mu. Errors are left to the response reader, because an instance
-// may respond without reading the whole body.
-func (b *body) write(p []byte) {
+// writeLocked sends p to the instance. It ignores write errors, because an instance may respond
+// without reading the whole body.
+func (b *requestBody) writeLocked(p []byte) {
 	c := b.dst
 	if c == nil {
 		return
@@ -229,9 +229,8 @@ func (b *body) write(p []byte) {
 	b.extendDeadline(c)
 }
 
-// extendDeadline restarts the first-byte timeout so that upload time does not count towards it. This
-// fails only on a closed connection, which the response reader detects.
-func (b *body) extendDeadline(c *upstreamConn) {
+// extendDeadline restarts the timeout for the first response byte, so upload time does not count.
+func (b *requestBody) extendDeadline(c *upstreamConn) {
 	b.deadlineMu.Lock()
 	defer b.deadlineMu.Unlock()
 	if !b.responded && b.firstByteTimeout > 0 && c.tcp.SetReadDeadline(time.Now().Add(b.firstByteTimeout)) != nil {
@@ -240,7 +239,7 @@ func (b *body) extendDeadline(c *upstreamConn) {
 }
 
 // writeTrailers writes the last chunk and the trailers.
-func (b *body) writeTrailers(c *upstreamConn) {
+func (b *requestBody) writeTrailers(c *upstreamConn) {
 	c.bw.WriteString("0\r\n")
 	for _, k := range b.trailerNames() {
 		for _, v := range b.trailer[k] {
@@ -252,7 +251,7 @@ func (b *body) writeTrailers(c *upstreamConn) {
 
 // attach makes c the body's destination and sends the part buffered so far. The request header must
 // be written first. deadline is when the response must start, not counting upload time.
-func (b *body) attach(c *upstreamConn, deadline time.Time) error {
+func (b *requestBody) attach(c *upstreamConn, deadline time.Time) error {
 	if b.src == nil {
 		c.bw.Write(b.buffered)
 		err := c.bw.Flush()
@@ -269,35 +268,35 @@ func (b *body) attach(c *upstreamConn, deadline time.Time) error {
 	b.responded = false
 	b.deadlineMu.Unlock()
 	b.dst, b.firstByteTimeout, b.sent = c, time.Until(deadline), false
-	b.write(b.buffered)
+	b.writeLocked(b.buffered)
 	b.cond.Broadcast()
 	return nil
 }
 
-// detach stops writing the body to c. It returns true, meaning that c can be reused, if keep is set
-// and the whole request was written. Otherwise it closes c.
-func (b *body) detach(c *upstreamConn, keep bool) bool {
+// detach stops writing the body to c and reports whether c can be reused. That requires wantReuse and
+// a completely written request. Otherwise detach closes c.
+func (b *requestBody) detach(c *upstreamConn, wantReuse bool) bool {
 	if b.src == nil {
-		if keep = keep && b.sent; !keep {
+		if wantReuse = wantReuse && b.sent; !wantReuse {
 			c.Close()
 		}
-		return keep
+		return wantReuse
 	}
-	if !keep || !b.mu.TryLock() { // a write is in progress and may block forever
-		keep = false
+	if !wantReuse || !b.mu.TryLock() { // a write is in progress and may block forever
+		wantReuse = false
 		c.Close()
 		b.mu.Lock()
 	}
 	defer b.mu.Unlock()
 	b.dst = nil
-	if keep && !b.sent {
+	if wantReuse && !b.sent {
 		c.Close()
 	}
-	return keep && b.sent
+	return wantReuse && b.sent
 }
 
 // markResponded records that the response has started, and clears the deadline for its first byte.
-func (b *body) markResponded(c *upstreamConn) error {
+func (b *requestBody) markResponded(c *upstreamConn) error {
 	b.deadlineMu.Lock()
 	defer b.deadlineMu.Unlock()
 	b.responded = true
@@ -305,7 +304,7 @@ func (b *body) markResponded(c *upstreamConn) error {
 }
 
 // sentTime reports when and whether the whole request was written.
-func (b *body) sentTime() (at time.Time, sent bool) {
+func (b *requestBody) sentTime() (at time.Time, sent bool) {
 	if b.src != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -315,7 +314,7 @@ func (b *body) sentTime() (at time.Time, sent bool) {
 
 // sinceSent returns the time since the whole request was written, or zero if it has not been. It
 // must not wait for the lock: an upload may be blocked until the response is read.
-func (b *body) sinceSent() time.Duration {
+func (b *requestBody) sinceSent() time.Duration {
 	if !b.mu.TryLock() {
 		return 0
 	}
@@ -327,41 +326,41 @@ func (b *body) sinceSent() time.Duration {
 }
 
 // canReplay reports whether the body can be sent again from the start.
-func (b *body) canReplay() bool {
+func (b *requestBody) canReplay() bool {
 	if b.src == nil {
 		return true
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.replayable && b.err == nil
+	return b.replayable && b.readErr == nil
 }
 
-// malformed returns the error from reading the body, unless a client disconnect caused it.
-func (b *body) malformed() error {
+// readError returns the error from reading the body, or nil if the client just disconnected.
+func (b *requestBody) readError() error {
 	if b.src == nil {
 		return nil
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var netErr net.Error
-	if errors.Is(b.err, io.ErrUnexpectedEOF) || errors.As(b.err, &netErr) {
+	if errors.Is(b.readErr, io.ErrUnexpectedEOF) || errors.As(b.readErr, &netErr) {
 		return nil
 	}
-	return b.err
+	return b.readErr
 }
 
-func (b *body) timedOut() bool {
+func (b *requestBody) timedOut() bool {
 	if b.src == nil {
 		return false
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return errors.Is(b.err, errBodyTimeout)
+	return errors.Is(b.readErr, errBodyTimeout)
 }
 
 // stop stops reading before the handler returns. If part of the body is unread, the client connection
 // is marked for closing so that the rest is not parsed as a request.
-func (b *body) stop(x *exchange) {
+func (b *requestBody) stop(x *exchange) {
 	if b.src == nil {
 		return
 	}
@@ -372,8 +371,8 @@ func (b *body) stop(x *exchange) {
 	}
 }
 
-// stopReader interrupts run and waits for it to exit.
-func (b *body) stopReader(x *exchange) {
+// stopReader interrupts the goroutine that streams the body, and waits for it to exit.
+func (b *requestBody) stopReader(x *exchange) {
 	if !b.started {
 		return
 	}
@@ -395,7 +394,7 @@ func (b *body) stopReader(x *exchange) {
 	<-b.done
 }
 
-func (b *body) releaseBuffer() {
+func (b *requestBody) releaseBuffer() {
 	if b.buf != nil {
 		bodyBuffers.Put(b.buf)
 	}

@@ -14,7 +14,7 @@ type canceler struct {
 
 	mu       sync.Mutex
 	canceled bool
-	close    closer // closed on cancellation; may be nil
+	closer   closer // closed on cancellation; may be nil
 }
 
 type closer interface{ Close() }
@@ -29,7 +29,7 @@ func newCanceler() *canceler { return &canceler{done: make(chan struct{}, 1)} }
 func (c *canceler) reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.canceled, c.close = false, nil
+	c.canceled, c.closer = false, nil
 	select {
 	case <-c.done:
 	default:
@@ -39,8 +39,8 @@ func (c *canceler) reset() {
 // cancel cancels the request. Later calls do nothing.
 func (c *canceler) cancel() {
 	c.mu.Lock()
-	target, first := c.close, !c.canceled
-	c.canceled, c.close = true, nil
+	target, first := c.closer, !c.canceled
+	c.canceled, c.closer = true, nil
 	c.mu.Unlock()
 	if !first {
 		return
@@ -64,15 +64,14 @@ func (c *canceler) closeOnCancel(target closer) bool {
 	if c.canceled {
 		return false
 	}
-	c.close = target
+	c.closer = target
 	return true
 }
 
-// release undoes closeOnCancel. It returns false if c was canceled, in which case the closer has been
-// or will be closed.
-func (c *canceler) release() bool {
+// clearCloser undoes closeOnCancel. It returns false if that is too late because c is canceled.
+func (c *canceler) clearCloser() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.close = nil
+	c.closer = nil
 	return !c.canceled
 }

@@ -12,13 +12,13 @@ import (
 	"strings"
 )
 
-// copyChunked forwards a chunked body and its trailers. It checks already buffered data before
-// sending the header, so that a malformed response can still become a 502, but does not delay the
-// header for a body that has not started.
+// copyChunked forwards a chunked response: its header, body and trailers.
 func (a *attempt) copyChunked() error {
-	c := a.c
+	c := a.conn
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
+	// Validate buffered data before sending the header, so that a malformed response can still
+	// become a 502. Do not delay the header for a body that has not started.
 	if !a.canCheckFirstChunk() {
 		a.writeHeader()
 		a.flushToClient()
@@ -30,13 +30,13 @@ func (a *attempt) copyChunked() error {
 	for ; ; p = *buf {
 		n, err := src.Read(p)
 		if err == io.EOF {
-			return a.finish(p[:n])
+			return a.finishChunked(p[:n])
 		}
 		if err != nil {
 			return chunkError(err)
 		}
 		a.writeHeader()
-		if err := a.write(p[:n]); err != nil {
+		if err := a.writeToClient(p[:n]); err != nil {
 			return err
 		}
 		if !a.nextChunkBuffered() {
@@ -48,14 +48,13 @@ func (a *attempt) copyChunked() error {
 // nextChunkBuffered reports whether the next chunk header is buffered, in which case flushing can
 // wait.
 func (a *attempt) nextChunkBuffered() bool {
-	b, err := a.c.br.Peek(a.c.br.Buffered())
+	b, err := a.conn.br.Peek(a.conn.br.Buffered())
 	return err == nil && bytes.IndexByte(bytes.TrimPrefix(b, []byte("\r\n")), '\n') >= 0
 }
 
-// canCheckFirstChunk reports whether the response's first chunk has begun to arrive and can be
-// validated: the buffer holds body data, the final chunk, invalid framing or a partial chunk header.
+// canCheckFirstChunk reports whether enough of a chunked body has arrived to start validating it.
 func (a *attempt) canCheckFirstChunk() bool {
-	b, err := a.c.br.Peek(a.c.br.Buffered())
+	b, err := a.conn.br.Peek(a.conn.br.Buffered())
 	if err != nil || len(b) == 0 {
 		return false
 	}
@@ -76,15 +75,15 @@ func chunkError(err error) error {
 	return fmt.Errorf("%w: %s", errMalformed, err)
 }
 
-// finish forwards the last part of a body, and the trailers that follow it.
-func (a *attempt) finish(rest []byte) error {
-	mayBlock := a.c.br.Buffered() == 0
-	if a.x.forwarded || mayBlock {
+// finishChunked forwards the final data of a chunked response body, and then its trailers.
+func (a *attempt) finishChunked(finalData []byte) error {
+	mayBlock := a.conn.br.Buffered() == 0
+	if a.x.sentHeader || mayBlock {
 		a.writeHeader()
-		if err := a.write(rest); err != nil {
+		if err := a.writeToClient(finalData); err != nil {
 			return err
 		}
-		rest = nil
+		finalData = nil
 	}
 	if mayBlock {
 		a.flushToClient()
@@ -94,7 +93,7 @@ func (a *attempt) finish(rest []byte) error {
 		return err
 	}
 	a.writeHeader()
-	if err := a.write(rest); err != nil {
+	if err := a.writeToClient(finalData); err != nil {
 		return err
 	}
 	a.setTrailers(t)
@@ -103,18 +102,18 @@ func (a *attempt) finish(rest []byte) error {
 
 // readTrailers reads what follows the last chunk, to the end of the response.
 func (a *attempt) readTrailers() (http.Header, error) {
-	c := a.c
+	c := a.conn
 	if b, err := c.br.Peek(2); err == nil && b[0] == '\r' && b[1] == '\n' {
 		_, err := c.br.Discard(2)
 		return nil, err
 	}
-	c.readLimit = maxHeader + c.br.Buffered()
+	c.readLimit = maxHeaderBytes + c.br.Buffered()
 	defer func() { c.readLimit = -1 }()
 	t, err := c.readFields()
 	if errors.Is(err, errHeadTooLarge) {
 		err = fmt.Errorf("%w: trailers are too large", errMalformed)
 	}
-	return t, unexpectedEOF(err)
+	return t, asUnexpectedEOF(err)
 }
 
 // setTrailers adds the permitted trailers to the client's response.

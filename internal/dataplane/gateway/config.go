@@ -38,12 +38,11 @@ type Views interface {
 type Config struct {
 	// Name identifies the gateway. It is required.
 	Name string
-	// Session is unique to this run of the process. Request capacity that hosts granted to an earlier
-	// session does not carry over. It is required.
+	// Session is a required ID, unique to this run of the process. Credits last for one session.
 	Session string
 	// Public is the listen address for client requests. Port 0 picks a free port.
 	Public string
-	// HostListen is the address where hosts connect to announce instances and their capacity. Port 0
+	// HostListen is the address where hosts connect to announce instances and grant credits. Port 0
 	// picks a free port, which is persisted in Dir and reused after a restart.
 	HostListen string
 	// Dir is the data directory, which is locked while the gateway runs. It is required.
@@ -59,8 +58,8 @@ type Config struct {
 	// PeerName returns the authenticated name of a connecting host. If nil, hosts are not
 	// authenticated.
 	PeerName func(ctx context.Context) (string, error)
-	// VerifyAssignment verifies the signed token with which a host proves that an instance was assigned
-	// to it, and returns the token's payload. If it is nil, hosts need no token.
+	// VerifyAssignment checks an assignment token's signature and returns its payload. The token proves
+	// that the control plane assigned an instance to a host. If nil, hosts need no token.
 	VerifyAssignment func(token string) ([]byte, error)
 	// Logger may be nil to discard logs.
 	Logger *slog.Logger
@@ -73,12 +72,12 @@ type Config struct {
 	// Zone is the gateway's zone. If set, instances in it are preferred unless the service's policy
 	// disables this.
 	Zone string
-	// BodyTimeout is the longest allowed pause in a request body, and the grace period before
-	// minBodyRate applies. Only time spent waiting for the client before the response starts counts.
-	// The default is 20s.
+	// BodyTimeout is the longest allowed pause in a request body. It is also the grace period before
+	// the minimum upload rate applies. Neither limit applies once the response starts. The default is
+	// 20s.
 	BodyTimeout time.Duration
-	// AbandonedAfter is the total time that clients must wait on an instance that sends no data before
-	// their disconnects count as its failures. The default is 5s.
+	// AbandonedAfter is how long an instance may keep clients waiting without sending any data. After
+	// that, each request that a client abandons counts as an instance failure. The default is 5s.
 	AbandonedAfter time.Duration
 	// WrapListener, if set, wraps each listener before the gateway accepts from it.
 	WrapListener func(l net.Listener, name string) net.Listener
@@ -88,7 +87,7 @@ type Config struct {
 	OnDrained func()
 }
 
-func (c *Config) check() error {
+func (c *Config) validateAndSetDefaults() error {
 	switch {
 	case c.Name == "":
 		return errors.New("cannot create gateway: Name is required")
@@ -104,7 +103,7 @@ func (c *Config) check() error {
 		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }
 	}
 	if c.Drain <= 0 {
-		c.Drain = routetable.DefaultDrain
+		c.Drain = routetable.DefaultDrainTimeout
 	}
 	if c.AbandonedAfter <= 0 {
 		c.AbandonedAfter = DefaultAbandonedAfter
@@ -121,20 +120,20 @@ const DefaultBodyTimeout = 20 * time.Second
 // Proxy limits. Sizes are in bytes.
 const (
 	minBodyRate         = 500      // request body bytes per second
-	maxHeader           = 64 << 10 // request header, or response trailers
+	maxHeaderBytes      = 64 << 10 // request header, or response trailers
 	maxResponseHeader   = 256 << 10
 	maxBufferedBody     = 64 << 10 // request body buffered for retries
 	copyBufferSize      = 32 << 10
 	maxRetries          = 2               // excluding attempts that sent nothing
-	maxUnsent           = 64              // attempts per request that sent nothing
+	maxUnsentAttempts   = 64              // attempts per request that sent nothing
 	max1xxResponses     = 32              // 1xx responses per attempt
 	maxIdleConns        = 256             // per instance
 	upstreamIdleTimeout = 4 * time.Second // below the 5 s idle timeout of common servers
 	headerTimeout       = 10 * time.Second
 	clientIdleTimeout   = 2 * time.Minute
-	continueWait        = time.Second           // for an instance that ignores Expect
-	upgradeLinger       = 10 * time.Second      // for the second direction to close
+	continueWait        = time.Second           // for 100 Continue, before sending the body anyway
+	halfCloseTimeout    = 10 * time.Second      // how long a tunnel may stay half-closed
 	scanInterval        = 50 * time.Millisecond // between scans for long-running requests
-	lingerTimeout       = 5 * time.Second       // for a client that is still sending to read the response
+	lingerTimeout       = 5 * time.Second       // for discarding a client's input before closing
 	disconnectInterval  = time.Second           // between disconnect checks while a body is unread
 )

@@ -18,15 +18,13 @@ import (
 
 const heartbeatInterval = time.Second
 
-// creditServer serves the streams on which hosts announce their instances and grant credits. Each
-// credit lets this gateway send one concurrent request to an instance.
+// creditServer serves the streams on which hosts announce their instances and grant credits.
 type creditServer struct {
 	pb.UnimplementedCreditServiceServer
 	g *Gateway
 }
 
-// Exchange serves the stream on which one host announces its instances and their request capacity. It
-// sends and receives in separate goroutines and returns when either fails.
+// Exchange serves one host's credit stream until sending or receiving fails.
 func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
 	first, err := stream.Recv()
 	if err != nil {
@@ -40,13 +38,13 @@ func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeReque
 		return err
 	}
 	g := s.g
-	h, box := g.router.attach(hello.GetHost(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
-	defer g.router.detach(h, box)
+	h, box := g.router.attachHost(hello.GetHost(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
+	defer g.router.detachHost(h, box)
 	log := g.log.With("host", h.name)
 	log.Info("host connected", "session", hello.GetSession())
 	received := make(chan error, 1)
 	go func() { received <- s.receiveHostMessages(stream, h, box) }()
-	err = s.send(stream, box, received)
+	err = s.sendToHost(stream, box, received)
 	log.Info("host disconnected", "error", err)
 	return err
 }
@@ -65,19 +63,18 @@ func (s *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) 
 	return nil
 }
 
-// send writes box's messages and heartbeats to the host until the stream closes. received delivers
-// the receiving goroutine's error.
-func (s *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, received <-chan error) error {
+// sendToHost sends heartbeats and the messages in box until the stream closes or recvErr fires.
+func (s *creditServer) sendToHost(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, recvErr <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for {
 		select {
-		case err := <-received:
+		case err := <-recvErr:
 			return err
 		case <-s.g.stopping:
 			return status.Error(codes.Unavailable, "the gateway is shutting down")
 		case <-box.replaced:
-			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
+			return status.Error(codes.Aborted, "connection closed: the host opened a newer connection, or its access was revoked")
 		case <-box.wake:
 			for _, m := range box.flush() {
 				if err := stream.Send(m); err != nil {
@@ -98,31 +95,31 @@ func (s *creditServer) receiveHostMessages(stream grpc.BidiStreamingServer[pb.Ex
 		if err != nil {
 			return err
 		}
-		if !s.handle(h, box, m) {
-			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
+		if !s.handleMessage(h, box, m) {
+			return status.Error(codes.Aborted, "connection closed: the host opened a newer connection, or its access was revoked")
 		}
 	}
 }
 
-// handle applies a message from host h. It returns false if box's stream is no longer current.
-func (s *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool {
+// handleMessage applies a host's message. It returns false if the stream that owns box is obsolete.
+func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.box.Load() != box {
+	if h.outbox.Load() != box {
 		return false
 	}
 	rt := s.g.router
 	switch m := m.GetMessage().(type) {
 	case *pb.ExchangeRequest_Offer:
-		s.acceptOffer(h, box, m.Offer)
+		s.handleOffer(h, box, m.Offer)
 	case *pb.ExchangeRequest_Terminating:
-		rt.withdraw(h, m.Terminating.GetInstance())
+		rt.withdrawInstance(h, m.Terminating.GetInstance())
 	case *pb.ExchangeRequest_Exited:
 		s.removeInstance(h, m.Exited.GetInstance())
 	case *pb.ExchangeRequest_Recall:
-		rt.recall(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
+		rt.returnCredits(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
 	case *pb.ExchangeRequest_Synced:
-		for _, id := range rt.instancesOf(h, h.offered) {
+		for _, id := range rt.instanceIDs(h, h.offered) {
 			s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
 			s.removeInstance(h, id)
 		}
@@ -137,19 +134,19 @@ func (s *creditServer) removeInstance(h *host, id string) {
 	done := s.g.router.removeInstance(h, id)
 	s.g.closing.Go(func() {
 		<-done
-		if box := h.box.Load(); box != nil {
-			box.update(func() { box.ended[id] = struct{}{} })
+		if box := h.outbox.Load(); box != nil {
+			box.update(func() { box.exited[id] = struct{}{} })
 		}
 	})
 }
 
-// acceptOffer adds the instance that a host announces in o, if the control plane assigned it to that
-// host. Otherwise it sends a refusal, and the host tries again later. The caller holds h.mu.
-func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
+// handleOffer registers the instance and credits that a host offers. An invalid or unauthorized offer
+// is refused, and the host tries again later. The caller holds h.mu.
+func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	id := o.GetInstance()
-	err := s.authorize(h, o)
+	err := s.authorizeOffer(h, o)
 	if err == nil {
-		err = s.g.router.offer(h, o)
+		err = s.g.router.applyOffer(h, o)
 	}
 	if err == nil {
 		h.offered[id], h.instances[id] = true, true
@@ -170,11 +167,11 @@ func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // maxPendingRefusals limits the refusal messages queued for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
-// authorize checks that the control plane assigned the instance announced in o to host h.
-func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
+// authorizeOffer checks that the control plane assigned the offered instance to host h.
+func (s *creditServer) authorizeOffer(h *host, o *pb.InstanceOffer) error {
 	verify := s.g.cfg.VerifyAssignment
 	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {
-		return nil // router.offer rejects any change to a known instance
+		return nil // router.applyOffer rejects any change to a known instance
 	}
 	inSlot := 0
 	for id := range h.instances {
@@ -183,7 +180,7 @@ func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
 		}
 	}
 	if inSlot >= fleet.MaxProcessesPerSlot {
-		return fmt.Errorf("the slot already has %d instances", inSlot)
+		return fmt.Errorf("the slot (replica position) has reached its limit of %d instances", inSlot)
 	}
 	return fleet.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), fleet.Instance{
 		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),

@@ -12,24 +12,24 @@ import (
 // and they rarely expire.
 type deadlineConn struct {
 	*net.TCPConn
-	in, out lazyDeadline
+	readDeadline, writeDeadline lazyDeadline
 }
 
 func newDeadlineConn(tcp *net.TCPConn) *deadlineConn {
 	l := &deadlineConn{TCPConn: tcp}
-	l.in.apply, l.out.apply = tcp.SetReadDeadline, tcp.SetWriteDeadline
+	l.readDeadline.apply, l.writeDeadline.apply = tcp.SetReadDeadline, tcp.SetWriteDeadline
 	return l
 }
 
-// lazyDeadline is a read or write deadline. During I/O, the socket's deadline is never later than the
-// requested one. If it fires early, it is updated and the I/O is retried. A deadline that advances
-// with each request thus costs one update per timeout period.
+// lazyDeadline is a read or write deadline that avoids updating the socket when it is extended. The
+// socket keeps its older, earlier deadline. If that one fires, the socket is updated and the I/O is
+// retried.
 type lazyDeadline struct {
 	apply func(time.Time) error // sets the socket's deadline
 
 	mu                 sync.Mutex
-	requested, applied time.Time // zero means no deadline
-	waiting            bool      // I/O is in progress
+	requested, applied time.Time // the caller's deadline and the socket's; zero means none
+	ioActive           bool
 }
 
 // set changes the deadline, including for I/O in progress.
@@ -37,13 +37,13 @@ func (d *lazyDeadline) set(t time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.requested = t
-	if d.waiting {
+	if d.ioActive {
 		return d.tightenLocked()
 	}
 	return nil
 }
 
-// tightenLocked applies the requested deadline if it is earlier than the applied one.
+// tightenLocked ensures that the socket's deadline is no later than the one that the caller set.
 func (d *lazyDeadline) tightenLocked() error {
 	if d.requested.IsZero() || !d.applied.IsZero() && !d.applied.After(d.requested) {
 		return nil
@@ -56,30 +56,30 @@ func (d *lazyDeadline) applyLocked(t time.Time) error {
 	return d.apply(t)
 }
 
-// force sets the socket's deadline directly. The requested deadline still applies to the next Read or
-// Write.
-func (d *lazyDeadline) force(t time.Time) error {
+// setOnSocket sets the socket's deadline to t now. Read and Write still obey the caller's deadline.
+func (d *lazyDeadline) setOnSocket(t time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.applyLocked(t)
 }
 
+// startIO begins a read or write, first making sure that the socket will time out by the deadline.
 func (d *lazyDeadline) startIO() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err := d.tightenLocked(); err != nil {
 		return err
 	}
-	d.waiting = true
+	d.ioActive = true
 	return nil
 }
 
-// finishIO reports whether the I/O timed out early and should be retried. If so, it applies the
-// requested deadline.
-func (d *lazyDeadline) finishIO(err error) (early bool) {
+// finishIO ends a read or write that returned err. If the I/O timed out only because the socket's
+// deadline was outdated, finishIO updates that deadline and returns true.
+func (d *lazyDeadline) finishIO(err error) (retry bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.waiting = false
+	d.ioActive = false
 	if err == nil || !errors.Is(err, os.ErrDeadlineExceeded) {
 		return false
 	}
@@ -89,20 +89,19 @@ func (d *lazyDeadline) finishIO(err error) (early bool) {
 	return d.applyLocked(d.requested) == nil
 }
 
-// busy reports whether I/O is in progress.
-func (d *lazyDeadline) busy() bool {
+func (d *lazyDeadline) ioInProgress() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.waiting
+	return d.ioActive
 }
 
 func (c *deadlineConn) Read(b []byte) (int, error) {
 	for {
-		if err := c.in.startIO(); err != nil {
+		if err := c.readDeadline.startIO(); err != nil {
 			return 0, err
 		}
 		n, err := c.TCPConn.Read(b)
-		if !c.in.finishIO(err) {
+		if !c.readDeadline.finishIO(err) {
 			return n, err
 		}
 	}
@@ -110,26 +109,26 @@ func (c *deadlineConn) Read(b []byte) (int, error) {
 
 func (c *deadlineConn) Write(b []byte) (n int, err error) {
 	for {
-		if err := c.out.startIO(); err != nil {
+		if err := c.writeDeadline.startIO(); err != nil {
 			return n, err
 		}
 		k, err := c.TCPConn.Write(b[n:])
 		n += k
-		if !c.out.finishIO(err) {
+		if !c.writeDeadline.finishIO(err) {
 			return n, err
 		}
 	}
 }
 
-func (c *deadlineConn) SetReadDeadline(t time.Time) error { return c.in.set(t) }
+func (c *deadlineConn) SetReadDeadline(t time.Time) error { return c.readDeadline.set(t) }
 
-func (c *deadlineConn) SetWriteDeadline(t time.Time) error { return c.out.set(t) }
+func (c *deadlineConn) SetWriteDeadline(t time.Time) error { return c.writeDeadline.set(t) }
 
 func (c *deadlineConn) SetDeadline(t time.Time) error {
-	return errors.Join(c.in.set(t), c.out.set(t))
+	return errors.Join(c.readDeadline.set(t), c.writeDeadline.set(t))
 }
 
 // unwrap clears all deadlines and returns the underlying connection.
 func (c *deadlineConn) unwrap() (*net.TCPConn, error) {
-	return c.TCPConn, errors.Join(c.SetDeadline(time.Time{}), c.in.force(time.Time{}), c.out.force(time.Time{}))
+	return c.TCPConn, errors.Join(c.SetDeadline(time.Time{}), c.readDeadline.setOnSocket(time.Time{}), c.writeDeadline.setOnSocket(time.Time{}))
 }

@@ -60,14 +60,14 @@ func TestDeadlineConn_ClearedDeadline(t *testing.T) {
 		_, err := io.ReadFull(l, make([]byte, 1))
 		read <- err
 	}()
-	until(t, "the read starts", l.in.busy)
+	until(t, "the read starts", l.readDeadline.ioInProgress)
 	if err := l.SetDeadline(time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the socket deadline is cleared", func() bool {
-		l.in.mu.Lock()
-		defer l.in.mu.Unlock()
-		return l.in.applied.IsZero()
+		l.readDeadline.mu.Lock()
+		defer l.readDeadline.mu.Unlock()
+		return l.readDeadline.applied.IsZero()
 	})
 	other.Write([]byte("x"))
 	if err := <-read; err != nil {
@@ -86,7 +86,7 @@ func TestDeadlineConn_EarlierDeadlineInterruptsRead(t *testing.T) {
 			_, err := l.Read(make([]byte, 1))
 			read <- err
 		}()
-		until(t, "the read starts", l.in.busy)
+		until(t, "the read starts", l.readDeadline.ioInProgress)
 		if err := l.SetReadDeadline(time.Unix(1, 0)); err != nil {
 			t.Fatal(err)
 		}
@@ -120,9 +120,9 @@ func TestDeadlineConn_WriteResumesAfterStaleDeadline(t *testing.T) {
 		wrote <- err
 	}()
 	until(t, "the stale deadline expires", func() bool {
-		l.out.mu.Lock()
-		defer l.out.mu.Unlock()
-		return time.Until(l.out.applied) > 10*time.Second
+		l.writeDeadline.mu.Lock()
+		defer l.writeDeadline.mu.Unlock()
+		return time.Until(l.writeDeadline.applied) > 10*time.Second
 	})
 	got := make([]byte, 1+len(sent))
 	if _, err := io.ReadFull(other, got); err != nil {
@@ -147,7 +147,7 @@ func TestDownstreamConn_HonorsServerCancellation(t *testing.T) {
 		_, err := l.Read(make([]byte, 1))
 		read <- err
 	}()
-	until(t, "the server reads", l.in.busy)
+	until(t, "the server reads", l.readDeadline.ioInProgress)
 	ctx, cancel := context.WithCancel(t.Context())
 	e := newCanceler()
 	c.startRequest((&http.Request{}).WithContext(ctx), e, time.Now())

@@ -12,12 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// downstreamConn is a client connection.
-//
-// net/http detects disconnects with a one-byte background read during each request, which costs about
-// as much as the gateway's own work. Read disables this by returning no data for the first such read,
-// and downstreamListener watches only long-running requests instead. A second consecutive one-byte
-// read is performed normally.
+// downstreamConn is a client connection. It suppresses the background read with which net/http
+// detects disconnects, because that costs about as much as the gateway's own work. Instead,
+// downstreamListener checks only long-running requests for disconnects.
 type downstreamConn struct {
 	*deadlineConn
 	listener *downstreamListener
@@ -33,15 +30,14 @@ type downstreamConn struct {
 	// that the client does not accept the response as complete.
 	truncated atomic.Bool
 
-	mu       sync.Mutex
-	canceler *canceler // of the watched request, or nil
-	since    time.Time
-	ctx      context.Context // of the request
-	// watched is set once disconnect detection has started. It uses either a peek goroutine, which
-	// closes peeked when it exits, or a callback on the request context, which unwatch removes.
-	watched bool
-	peeked  chan struct{}
-	unwatch func() bool
+	mu           sync.Mutex
+	canceler     *canceler // of the watched request, or nil
+	requestStart time.Time
+	ctx          context.Context // of the request
+	// watched is set once disconnect detection has started, by one of the two means below.
+	watched  bool
+	peekDone chan struct{} // closed when the peekForDisconnect goroutine exits
+	unwatch  func() bool   // removes the callback on ctx
 }
 
 // downstreamKey is the context key for a request's downstreamConn.
@@ -59,6 +55,7 @@ func (c *downstreamConn) Read(b []byte) (int, error) {
 	if c.closing.Load() {
 		return 0, net.ErrClosed
 	}
+	// net/http's background read asks for one byte. Skip it, but not a second one in a row.
 	if len(b) != 1 {
 		c.skippedRead.Store(false)
 	} else if !c.allowReadAhead.Load() && c.skippedRead.CompareAndSwap(false, true) {
@@ -71,13 +68,13 @@ func (c *downstreamConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// startRequest arranges for e to be canceled if the client disconnects. The connection must not be
+// startRequest arranges for canceler to fire if the client disconnects. The connection must not be
 // read until finishRequest.
-func (c *downstreamConn) startRequest(r *http.Request, e *canceler, now time.Time) {
+func (c *downstreamConn) startRequest(r *http.Request, canceler *canceler, now time.Time) {
 	c.mu.Lock()
-	c.canceler, c.ctx, c.since = e, r.Context(), now
+	c.canceler, c.ctx, c.requestStart = canceler, r.Context(), now
 	c.mu.Unlock()
-	c.listener.wakeUp()
+	c.listener.wakeScanner()
 }
 
 // finishRequest stops disconnect detection. It returns false if the request's canceler may still
@@ -100,41 +97,42 @@ func (c *downstreamConn) finishRequest() bool {
 		c.unwatch = nil
 		return stopped
 	}
-	// This fails only on a closed connection, which also unblocks peek.
-	_ = c.in.force(time.Unix(1, 0))
-	<-c.peeked
+	// This fails only on a closed connection, which also unblocks peekForDisconnect.
+	_ = c.readDeadline.setOnSocket(time.Unix(1, 0))
+	<-c.peekDone
 	return true
 }
 
-// watchIfSlow starts disconnect detection if the current request started before the given time.
-// recheck is true if the request started later, so the caller must try again.
-func (c *downstreamConn) watchIfSlow(before time.Time) (recheck bool) {
+// watchIfSlow starts disconnect detection if the current request began by cutoff. It returns true if
+// the request is newer and must be checked again later.
+func (c *downstreamConn) watchIfSlow(cutoff time.Time) (recheck bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.canceler == nil || c.watched {
 		return false
 	}
-	if c.since.After(before) {
+	if c.requestStart.After(cutoff) {
 		return true
 	}
 	c.watched = true
-	if c.in.busy() { // net/http's background read is active
+	if c.readDeadline.ioInProgress() { // net/http's background read is active
 		c.unwatch = context.AfterFunc(c.ctx, c.canceler.cancel)
 		return false
 	}
-	c.peeked = make(chan struct{})
-	// This fails only on a closed connection, which peek detects.
-	_ = c.in.force(time.Time{})
-	go c.peek(c.canceler, c.peeked)
+	c.peekDone = make(chan struct{})
+	// This fails only on a closed connection, which peekForDisconnect detects.
+	_ = c.readDeadline.setOnSocket(time.Time{})
+	go c.peekForDisconnect(c.canceler, c.peekDone)
 	return false
 }
 
-// peek waits until the connection is readable and cancels e if it was closed. It consumes no data.
-func (c *downstreamConn) peek(e *canceler, done chan<- struct{}) {
+// peekForDisconnect waits until the connection is readable, without consuming data. It fires canceler
+// if the client has disconnected, and closes done on return.
+func (c *downstreamConn) peekForDisconnect(canceler *canceler, done chan<- struct{}) {
 	defer close(done)
 	raw, err := c.SyscallConn()
 	if err != nil {
-		e.cancel()
+		canceler.cancel()
 		return
 	}
 	n := 0
@@ -149,7 +147,7 @@ func (c *downstreamConn) peek(e *canceler, done chan<- struct{}) {
 	switch {
 	case isTimeout(waitErr): // interrupted by finishRequest
 	case waitErr != nil || err != nil || n == 0:
-		e.cancel()
+		canceler.cancel()
 	}
 }
 

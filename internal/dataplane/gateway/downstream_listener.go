@@ -17,8 +17,8 @@ import (
 // long-running requests, so short requests do not pay for disconnect detection.
 type downstreamListener struct {
 	net.Listener
-	sleeping atomic.Bool
-	wake     chan struct{} // capacity 1
+	scannerAsleep atomic.Bool
+	wake          chan struct{} // capacity 1
 
 	mu   sync.Mutex
 	open map[*downstreamConn]struct{}
@@ -55,9 +55,9 @@ func (l *downstreamListener) remove(c *downstreamConn) {
 	delete(l.open, c)
 }
 
-// wakeUp tells the goroutine that scans for long-running requests that a request has started.
-func (l *downstreamListener) wakeUp() {
-	if l.sleeping.Load() && l.sleeping.CompareAndSwap(true, false) {
+// wakeScanner tells the goroutine that scans for long-running requests that a request has started.
+func (l *downstreamListener) wakeScanner() {
+	if l.scannerAsleep.Load() && l.scannerAsleep.CompareAndSwap(true, false) {
 		notify.Signal(l.wake)
 	}
 }
@@ -69,15 +69,15 @@ func (l *downstreamListener) scan(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		// Set the flag first, so that every request either is seen by this scan or wakes the scanner.
-		l.sleeping.Store(true)
-		if !l.scanOnce(time.Now().Add(-scanInterval)) {
+		l.scannerAsleep.Store(true)
+		if !l.watchSlowRequests(time.Now().Add(-scanInterval)) {
 			select {
 			case <-l.wake:
 			case <-ctx.Done():
 				return
 			}
 		}
-		l.sleeping.Store(false)
+		l.scannerAsleep.Store(false)
 		tick.Reset(scanInterval)
 		select {
 		case <-tick.C:
@@ -87,12 +87,13 @@ func (l *downstreamListener) scan(ctx context.Context) {
 	}
 }
 
-// scanOnce watches for disconnects on requests older than before, and reports if newer ones remain.
-func (l *downstreamListener) scanOnce(before time.Time) (recheck bool) {
+// watchSlowRequests starts disconnect detection for the requests that began by cutoff. It returns
+// true if there are newer requests to check later.
+func (l *downstreamListener) watchSlowRequests(cutoff time.Time) (recheck bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.open {
-		if c.watchIfSlow(before) {
+		if c.watchIfSlow(cutoff) {
 			recheck = true
 		}
 	}

@@ -24,10 +24,10 @@ const maxListedHosts = 20
 // receive it.
 func (x *exchange) fail(status int, code, text string) {
 	x.status = status
-	if x.forwarded {
+	if x.sentHeader {
 		panic(http.ErrAbortHandler)
 	}
-	if !x.local() {
+	if !x.isLocalClient() {
 		x.g.log.Debug("request failed", "id", x.id, "status", status, "code", code, "detail", text)
 		if status == http.StatusNotFound {
 			code, x.id = "unknown-host", "" // do not reveal that a deleted service existed
@@ -55,8 +55,8 @@ func (x *exchange) fail(status int, code, text string) {
 	}
 }
 
-// local reports whether the request arrived on a loopback listener and not through a proxy.
-func (x *exchange) local() bool {
+// isLocalClient reports whether the request came to a loopback listener and not through a proxy.
+func (x *exchange) isLocalClient() bool {
 	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via"} {
 		if len(x.r.Header[name]) > 0 {
 			return false
@@ -67,25 +67,24 @@ func (x *exchange) local() bool {
 }
 
 // unknownHostMessage returns the 404 text, which lists known host names and an example request.
-func unknownHostMessage(ix *index, r *http.Request) string {
-	text := fmt.Sprintf("no route for host name %.255q", cleanHost(r.Host))
-	if len(ix.known) == 0 {
+func unknownHostMessage(ix *routeIndex, r *http.Request) string {
+	text := fmt.Sprintf("no route for host name %.255q", normalizeHostname(r.Host))
+	if len(ix.hostnames) == 0 {
 		return text + "; the gateway has no routes yet"
 	}
-	shown := ix.known[:min(len(ix.known), maxListedHosts)]
+	shown := ix.hostnames[:min(len(ix.hostnames), maxListedHosts)]
 	text += "; known host names: " + strings.Join(shown, ", ")
-	if more := len(ix.known) - len(shown); more > 0 {
+	if more := len(ix.hostnames) - len(shown); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	at := "ADDRESS"
 	if a, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		at = a.String()
 	}
-	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.known[0], at)
+	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.hostnames[0], at)
 }
 
-// attrs returns the access log attributes.
-func (x *exchange) attrs(elapsed time.Duration) []slog.Attr {
+func (x *exchange) accessLogAttrs(elapsed time.Duration) []slog.Attr {
 	a := []slog.Attr{
 		slog.String("method", x.r.Method), slog.String("host", x.r.Host), slog.String("path", x.r.URL.Path),
 		slog.Int("status", x.status), slog.Duration("duration", elapsed), slog.String("id", x.id),
@@ -93,8 +92,8 @@ func (x *exchange) attrs(elapsed time.Duration) []slog.Attr {
 	if x.svc != nil {
 		a = append(a, slog.String("service", x.svc.name), slog.String("group", x.group))
 	}
-	if in := x.ticket.inst; in != nil {
-		a = append(a, slog.String("instance", in.ID), slog.String("revision", in.Revision), slog.String("table", x.ticket.rules.Text))
+	if in := x.entry.inst; in != nil {
+		a = append(a, slog.String("instance", in.ID), slog.String("revision", in.Revision), slog.String("table", x.entry.rules.VersionText))
 	}
 	return a
 }

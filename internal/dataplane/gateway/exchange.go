@@ -14,44 +14,44 @@ import (
 
 // exchange is the state of one client request across all its attempts. Exchanges are pooled.
 type exchange struct {
-	g        *Gateway
-	w        http.ResponseWriter
-	r        *http.Request
-	client   *downstreamConn
-	canceler *canceler
-	svc      *service
-	group    string
-	ticket   ticket
-	start    time.Time
-	deadline time.Time // for the first response byte
-	id       string    // X-Request-Id
-	upgrade  string    // requested protocols, if any
-	body     body
-	// sent1xx is set once an informational response was sent to the client, and forwarded once the
-	// final response has started.
-	sent1xx, forwarded bool
-	unroutable         bool // no route or instance was available
-	status             int
-	retries, unsent    int // retried attempts; attempts that sent no bytes
-	// These survive reset. pooledCanceler is used unless the body is streamed.
+	g              *Gateway
+	w              http.ResponseWriter
+	r              *http.Request
+	client         *downstreamConn
+	canceler       *canceler
+	svc            *service
+	group          string // name of the chosen request group
+	entry          queueEntry
+	start          time.Time
+	deadline       time.Time // for the first response byte
+	id             string    // X-Request-Id
+	upgrade        string    // requested protocols, if any
+	body           requestBody
+	sent1xx        bool // the client was sent an informational response
+	sentHeader     bool // the client was sent the final response's header
+	unroutable     bool // no route or instance was available
+	status         int
+	retries        int
+	unsentAttempts int // attempts that failed before sending any bytes
+	// The fields below are reused across requests. A streamed body does not use pooledCanceler.
 	pooledCanceler *canceler
 	queueTimer     *time.Timer // created on first use
 }
 
 var exchangePool = sync.Pool{New: func() any {
 	x := &exchange{pooledCanceler: newCanceler()}
-	x.ticket.ready = make(chan struct{}, 1)
-	x.ticket.Owner = &x.ticket
+	x.entry.ready = make(chan struct{}, 1)
+	x.entry.UserData = &x.entry
 	return x
 }}
 
 func (x *exchange) reset() {
-	ready := x.ticket.ready
+	ready := x.entry.ready
 	x.body.releaseBuffer()
 	x.pooledCanceler.reset()
 	*x = exchange{pooledCanceler: x.pooledCanceler, queueTimer: x.queueTimer}
-	x.ticket.ready = ready
-	x.ticket.Owner = &x.ticket
+	x.entry.ready = ready
+	x.entry.UserData = &x.entry
 }
 
 // ServeHTTP proxies one request.
@@ -72,18 +72,17 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // does not recover.
 func (x *exchange) finish() {
 	x.body.stop(x)
-	x.stopWatching()
+	x.stopDisconnectDetection()
 	elapsed := time.Since(x.start)
 	x.g.metrics.recordRequest(x, elapsed)
 	if l := x.g.cfg.AccessLog; l != nil {
-		l.LogAttrs(context.Background(), 0, "request", x.attrs(elapsed)...)
+		l.LogAttrs(context.Background(), 0, "request", x.accessLogAttrs(elapsed)...)
 	}
 	x.reset()
 	exchangePool.Put(x)
 }
 
-// stopWatching stops checking whether the client has disconnected.
-func (x *exchange) stopWatching() {
+func (x *exchange) stopDisconnectDetection() {
 	if !x.client.finishRequest() {
 		x.pooledCanceler = newCanceler()
 	}
@@ -102,8 +101,8 @@ func (x *exchange) serve() {
 		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
 		return
 	}
-	x.svc, x.ticket.Tag = to.svc, to.tag
-	if !x.prepare() {
+	x.svc, x.entry.Tag = to.svc, to.tag
+	if !x.prepareRequest() {
 		return
 	}
 	if x.body.src == nil {
@@ -114,10 +113,10 @@ func (x *exchange) serve() {
 		arrived = time.Now() // upload time does not count towards the deadline
 	}
 	x.deadline = arrived.Add(x.svc.firstByteTimeout())
-	x.ticket.Arrived = arrived.Sub(x.g.start)
-	x.ticket.Deadline = x.deadline.Sub(x.g.start)
-	for retry := false; x.acquirePermit(retry); retry = true {
-		if !x.try() {
+	x.entry.Arrived = arrived.Sub(x.g.start)
+	x.entry.Deadline = x.deadline.Sub(x.g.start)
+	for retry := false; x.acquireInstance(retry); retry = true {
+		if !x.runAttempt() {
 			return
 		}
 		x.retries++
@@ -125,23 +124,23 @@ func (x *exchange) serve() {
 	}
 }
 
-// acquirePermit waits until the queue assigns the request to an instance, and returns false if the
-// request failed instead. A retry is exempt from the queue limit.
-func (x *exchange) acquirePermit(retry bool) bool {
+// acquireInstance waits until a queue assigns the request to an instance. On failure, it sends an
+// error response and returns false. A retry is exempt from the queue limit.
+func (x *exchange) acquireInstance(retry bool) bool {
 	for {
-		sh := x.chooseGroup()
-		if sh == nil {
+		gq := x.chooseQueue()
+		if gq == nil {
 			return false
 		}
-		t := &x.ticket
-		if !sh.enqueue(t, time.Since(x.g.start), retry) && !x.wait(sh) {
+		t := &x.entry
+		if !gq.enqueue(t, time.Since(x.g.start), retry) && !x.awaitDecision(gq) {
 			return false
 		}
 		switch t.decision {
 		case dispatch.Grant:
 			return true
-		case dispatch.Displace: // the route table changed
-			x.g.router.waitForUpdate()
+		case dispatch.Reroute: // the route table changed
+			x.g.router.awaitTableUpdate()
 			retry = true
 		default:
 			x.handleRejected(t.reason)
@@ -150,9 +149,9 @@ func (x *exchange) acquirePermit(retry bool) bool {
 	}
 }
 
-// chooseGroup selects the queue for the request, by the service's current traffic split. It returns
-// nil after sending an error response.
-func (x *exchange) chooseGroup() *shard {
+// chooseQueue selects the queue for the request, by the service's current traffic split. On failure,
+// it sends an error response and returns nil.
+func (x *exchange) chooseQueue() *groupQueue {
 	ix := x.g.router.index.Load()
 	svc := ix.services[x.svc.name]
 	if svc == nil || svc.deleted {
@@ -160,26 +159,26 @@ func (x *exchange) chooseGroup() *shard {
 		return nil
 	}
 	x.svc = svc
-	i := svc.chooser.Choose(x.ticket.Tag, rand.Uint32())
+	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
 	if i < 0 {
 		x.unroutable = true
 		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+svc.name+" does not route traffic to any revision")
 		return nil
 	}
 	x.group = svc.splits[i].Group
-	if v := svc.shards[i].view.Load(); v != nil && v.Protocol != "" && v.Protocol != view.HTTP {
+	if v := svc.queues[i].view.Load(); v != nil && v.Protocol != "" && v.Protocol != view.HTTP {
 		x.fail(http.StatusNotImplemented, "unsupported-protocol", fmt.Sprintf(
 			"service %s uses protocol %s, but the gateway supports only http; run `fairlead resolve %[1]s` to list its endpoints",
 			svc.name, v.Protocol))
 		return nil
 	}
-	return svc.shards[i]
+	return svc.queues[i]
 }
 
-// wait blocks until queue sh assigns the request to an instance, rejects it (as on timeout) or hands
-// it back. It then returns true, with the result in x.ticket, or false if canceled first.
-func (x *exchange) wait(sh *shard) (decided bool) {
-	t := &x.ticket
+// awaitDecision blocks until the queue assigns, rejects or reroutes the request. It returns false if
+// the request is canceled first.
+func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
+	t := &x.entry
 	timer := x.resetQueueTimer(time.Until(x.deadline))
 	defer timer.Stop()
 	for {
@@ -187,14 +186,16 @@ func (x *exchange) wait(sh *shard) (decided bool) {
 		case <-t.ready:
 			return true
 		case <-timer.C:
-			if sh.expire(t, time.Since(x.g.start)) {
+			if gq.expire(t, time.Since(x.g.start)) {
 				return true
 			}
 			if time.Now().Before(x.deadline) { // not yet expired by the queue's clock
 				timer.Reset(time.Millisecond)
 			}
 		case <-x.canceler.done:
-			return x.leaveQueue(sh)
+			x.leaveQueue(gq)
+			x.handleCanceled()
+			return false
 		}
 	}
 }
@@ -208,28 +209,26 @@ func (x *exchange) resetQueueTimer(d time.Duration) *time.Timer {
 	return x.queueTimer
 }
 
-// leaveQueue dequeues a canceled request and frees any capacity it was given. It returns false.
-func (x *exchange) leaveQueue(sh *shard) bool {
-	t := &x.ticket
-	if !sh.leave(t) {
+// leaveQueue dequeues a canceled request and frees any credit that it was just given.
+func (x *exchange) leaveQueue(gq *groupQueue) {
+	t := &x.entry
+	if !gq.cancel(t) {
 		<-t.ready
 		if t.decision == dispatch.Grant {
-			t.inst.Owner.(*backend).release()
+			t.inst.UserData.(*backend).releaseCredit()
 		}
 	}
-	x.handleCanceled()
-	return false
 }
 
-// handleCanceled sends an error response for a slow or malformed body, and otherwise aborts the
-// handler.
+// handleCanceled ends a canceled request. If the cause was a slow or malformed body, it sends an
+// error response. If the client disconnected, it panics with http.ErrAbortHandler.
 func (x *exchange) handleCanceled() {
 	if x.body.timedOut() {
 		x.w.Header().Set("Connection", "close")
 		x.fail(http.StatusRequestTimeout, "slow-body", fmt.Sprintf("request body stalled for %s or arrived at less than %d bytes per second", x.g.cfg.BodyTimeout, minBodyRate))
 		return
 	}
-	if err := x.body.malformed(); err != nil {
+	if err := x.body.readError(); err != nil {
 		x.w.Header().Set("Connection", "close")
 		x.fail(http.StatusBadRequest, "bad-request", "cannot read request body: "+err.Error())
 		return
@@ -248,7 +247,7 @@ func (x *exchange) handleRejected(reason dispatch.Reason) {
 	x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": no instance became available within "+x.svc.firstByteTimeout().String())
 }
 
-// describeTarget names the service and group for error messages.
+// describeTarget names the service and request group for error messages.
 func (x *exchange) describeTarget() string {
 	return "service " + x.svc.name + ", group " + x.group
 }

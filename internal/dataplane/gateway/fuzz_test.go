@@ -19,13 +19,13 @@ func FuzzCleanHost(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		h := cleanHost(s)
+		h := normalizeHostname(s)
 		if len(h) > len(s)*3 {
 			t.Errorf("%q became %q", s, h)
 		}
-		if checkHost(h) == nil {
-			if cleanHost(h) != h || cleanHost(strings.ToUpper(h)+".:8080") != h {
-				t.Errorf("cleanHost(%q) = %q is not stable", s, h)
+		if validateHostname(h) == nil {
+			if normalizeHostname(h) != h || normalizeHostname(strings.ToUpper(h)+".:8080") != h {
+				t.Errorf("normalizeHostname(%q) = %q is not stable", s, h)
 			}
 		}
 	})
@@ -73,25 +73,25 @@ func FuzzCreditMessages(f *testing.F) {
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRouter(newMetrics().forService, nil, "")}
-		g.router.apply(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
+		g.router.applyTable(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
 			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))
 		p := &creditServer{g: g}
-		h, box := g.router.attach("h", &pb.CreditWelcome{})
+		h, box := g.router.attachHost("h", &pb.CreditWelcome{})
 		for len(b) > 0 {
 			n := min(int(b[0]), len(b)-1)
 			m := &pb.ExchangeRequest{}
-			if proto.Unmarshal(b[1:1+n], m) == nil && !p.handle(h, box, m) {
+			if proto.Unmarshal(b[1:1+n], m) == nil && !p.handleMessage(h, box, m) {
 				t.Fatal("the stream was treated as superseded")
 			}
 			b = b[1+n:]
 			for _, s := range g.router.queueStats() {
-				if s.credits < 0 || s.permits != 0 {
+				if s.credits < 0 || s.inFlight != 0 {
 					t.Fatalf("%+v", s)
 				}
 			}
 		}
-		g.router.close()
+		g.router.closeUpstreamConns()
 		g.closing.Wait()
 		box.flush()
 	})

@@ -26,7 +26,7 @@ type Gateway struct {
 	start        time.Time // origin of the queues' monotonic clock
 	router       *router
 	metrics      *metrics
-	lock         *os.File
+	dirLock      *os.File
 	public       net.Listener
 	clients      *downstreamListener
 	hostListener net.Listener
@@ -37,12 +37,12 @@ type Gateway struct {
 	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
 	stopping chan struct{}
 	aborting atomic.Bool // the drain timeout has expired
-	upgrades upgrades
+	tunnels  tunnelSet
 }
 
 // New locks the data directory and opens the listeners, but does not start serving.
 func New(cfg Config) (*Gateway, error) {
-	if err := cfg.check(); err != nil {
+	if err := cfg.validateAndSetDefaults(); err != nil {
 		return nil, err
 	}
 	m := newMetrics()
@@ -56,14 +56,14 @@ func New(cfg Config) (*Gateway, error) {
 		}
 	}
 	var err error
-	if g.lock, err = lockDir(cfg.Dir); err != nil {
+	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
 		return nil, err
 	}
 	if g.public, err = net.Listen("tcp", cfg.Public); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot listen for requests: %w", err), g.lock.Close())
+		return nil, errors.Join(fmt.Errorf("cannot listen for requests: %w", err), g.dirLock.Close())
 	}
 	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
-		return nil, errors.Join(err, g.public.Close(), g.lock.Close())
+		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
 	}
 	g.clients = newDownstreamListener(cfg.WrapListener(g.public, "requests"))
 	g.httpServer, g.grpc = g.newHTTPServer(), g.newGRPC()
@@ -73,7 +73,7 @@ func New(cfg Config) (*Gateway, error) {
 // PublicAddr returns the address that accepts client requests.
 func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr() }
 
-// HostAddr returns the address to which hosts connect to announce their instances and capacity.
+// HostAddr returns the address to which hosts connect to announce instances and grant credits.
 func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
 
 // TableVersion returns the version of the route table in use, or zero if there is none.
@@ -88,11 +88,11 @@ func (g *Gateway) TableVersion() view.Version {
 func (g *Gateway) ConnectedHosts() []string { return g.router.connectedHosts() }
 
 // Waiting returns the number of queued requests for each service that has any.
-func (g *Gateway) Waiting() map[string]int { return g.router.waiting() }
+func (g *Gateway) Waiting() map[string]int { return g.router.queuedRequestsByService() }
 
 // Close releases the resources of a gateway on which Run was never called.
 func (g *Gateway) Close() error {
-	return errors.Join(g.public.Close(), g.hostListener.Close(), g.lock.Close())
+	return errors.Join(g.public.Close(), g.hostListener.Close(), g.dirLock.Close())
 }
 
 func (g *Gateway) newHTTPServer() *http.Server {
@@ -100,7 +100,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 		Handler:                      g,
 		ReadHeaderTimeout:            headerTimeout,
 		IdleTimeout:                  clientIdleTimeout,
-		MaxHeaderBytes:               maxHeader,
+		MaxHeaderBytes:               maxHeaderBytes,
 		DisableGeneralOptionsHandler: true,
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		ConnContext:                  withDownstream,
@@ -129,9 +129,9 @@ func (g *Gateway) Run(ctx context.Context) error {
 		defer v.OnChange(g.router.applyView)()
 	}
 	// Subscribe before reading the table, so that no update is missed.
-	cancel := g.cfg.Tables.OnChange(g.router.apply)
+	cancel := g.cfg.Tables.OnChange(g.router.applyTable)
 	defer cancel()
-	g.router.applyInitial(g.cfg.Tables.Table())
+	g.router.applyInitialTable(g.cfg.Tables.Table())
 	failed := make(chan error, 2)
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -155,7 +155,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	g.drain()
 	stopBackground()
 	serving.Wait()
-	return errors.Join(err, g.lock.Close())
+	return errors.Join(err, g.dirLock.Close())
 }
 
 // drain stops accepting requests, waits for those in flight, and aborts any that exceed the drain
@@ -171,7 +171,7 @@ func (g *Gateway) drain() {
 			g.log.Debug("cannot close the listener", "error", err)
 		}
 	}
-	g.upgrades.shutdown(ctx)
+	g.tunnels.shutdown(ctx)
 	g.inflight.Wait()
 	defer context.AfterFunc(ctx, g.clients.stopLingering)()
 	g.clients.lingerWG.Wait()
@@ -180,7 +180,7 @@ func (g *Gateway) drain() {
 	}
 	close(g.stopping)
 	g.grpc.Stop()
-	g.router.close()
+	g.router.closeUpstreamConns()
 	g.closing.Wait()
 }
 
@@ -192,7 +192,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			g.router.closeIdle()
+			g.router.closeIdleConns()
 			g.router.failOpen(time.Since(g.start))
 		}
 	}

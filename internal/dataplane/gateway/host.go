@@ -11,11 +11,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 )
 
-// host is the gateway's state for one host. Its instances, and the request capacity that it granted
-// for them, remain usable while it is disconnected.
+// host is the gateway's state for one host. Its instances and credits outlive a disconnection.
 type host struct {
-	name string
-	box  atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
+	name   string
+	outbox atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
 
 	mu              sync.Mutex
 	offered         map[string]bool // IDs of the instances announced on the current stream
@@ -23,11 +22,11 @@ type host struct {
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
 }
 
-// send queues a command for the host. Commands are dropped while it is disconnected, because the next
-// stream starts by restating the request capacity that the gateway holds for each instance.
+// send queues a command for the host, or drops it if the host is disconnected. That is safe because
+// each new stream starts with the gateway's current credit balances.
 func (h *host) send(c *dispatch.Command) {
-	if box := h.box.Load(); box != nil {
-		box.command(c)
+	if box := h.outbox.Load(); box != nil {
+		box.addCommand(c)
 	}
 }
 
@@ -36,7 +35,7 @@ func (rt *router) connectedHosts() []string {
 	defer rt.mu.Unlock()
 	var out []string
 	for name, h := range rt.hosts {
-		if h.box.Load() != nil {
+		if h.outbox.Load() != nil {
 			out = append(out, name)
 		}
 	}
@@ -55,91 +54,90 @@ func (rt *router) ensureHost(name string) *host {
 	return h
 }
 
-// attach registers a new stream from the named host, replacing any previous one. It fills welcome,
-// the first message, with the request capacity that the gateway holds for each of the host's
-// instances. The returned outbox gets only later changes, so nothing is counted twice.
-func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
+// attachHost registers a new stream from the named host, replacing any previous one. It adds the
+// gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
+func (rt *router) attachHost(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h.offered, h.rejectionLogged = map[string]bool{}, false
-	old := h.box.Swap(box)
+	old := h.outbox.Swap(box)
 	if old != nil {
 		close(old.replaced)
 	}
-	rt.replaceOutbox(old, box)
+	rt.replaceOutboxLocked(old, box)
 	for id, b := range rt.backends {
 		if b.host != h {
 			continue
 		}
-		b.shard.mu.Lock()
-		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Owned())})
-		box.dropCredits(id)
-		b.shard.mu.Unlock()
+		b.queue.mu.Lock()
+		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Credits())})
+		box.dropCreditUpdates(id)
+		b.queue.mu.Unlock()
 	}
-	for k, sh := range rt.shards {
-		sh.mu.Lock()
-		if n := sh.q.ReportedDemand(); n > 0 {
+	for k, gq := range rt.queues {
+		gq.mu.Lock()
+		if n := gq.q.ReportedDemand(); n > 0 {
 			box.update(func() { box.demand[k.Group] = int32(n) })
 		}
-		sh.mu.Unlock()
+		gq.mu.Unlock()
 	}
 	box.update(func() { box.welcome = welcome })
 	return h, box
 }
 
-// detach unregisters the stream to host h that box feeds, without affecting a newer stream.
-func (rt *router) detach(h *host, box *outbox) {
+// detachHost unregisters the outbox of a closed stream. A newer stream from h is unaffected.
+func (rt *router) detachHost(h *host, box *outbox) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	h.box.CompareAndSwap(box, nil)
-	rt.replaceOutbox(box, nil)
+	h.outbox.CompareAndSwap(box, nil)
+	rt.replaceOutboxLocked(box, nil)
 }
 
-// replaceOutbox replaces old with next in the list of connected hosts' outboxes. Either may be nil.
-func (rt *router) replaceOutbox(old, next *outbox) {
-	boxes := slices.DeleteFunc(slices.Clone(*rt.boxes.Load()), func(o *outbox) bool { return o == old })
-	if next != nil {
-		boxes = append(boxes, next)
+// replaceOutboxLocked updates the list of connected hosts' outboxes. Either argument may be nil.
+func (rt *router) replaceOutboxLocked(removed, added *outbox) {
+	boxes := slices.DeleteFunc(slices.Clone(*rt.outboxes.Load()), func(o *outbox) bool { return o == removed })
+	if added != nil {
+		boxes = append(boxes, added)
 	}
-	rt.boxes.Store(&boxes)
+	rt.outboxes.Store(&boxes)
 }
 
-// broadcastDemand tells every connected host that n requests are waiting in group's queue.
-func (rt *router) broadcastDemand(group string, n int) {
-	for _, box := range *rt.boxes.Load() {
-		box.update(func() { box.demand[group] = int32(n) })
+// broadcastDemand sends the length of a request group's queue to every connected host.
+func (rt *router) broadcastDemand(group string, queueLength int) {
+	for _, box := range *rt.outboxes.Load() {
+		box.update(func() { box.demand[group] = int32(queueLength) })
 	}
 }
 
-// offer registers the instance that host h announces in o, and adds the request capacity granted.
-func (rt *router) offer(h *host, o *pb.InstanceOffer) error {
+// applyOffer adds the credits that host h offers for an instance, registering the instance if new.
+func (rt *router) applyOffer(h *host, o *pb.InstanceOffer) error {
 	key := dispatch.Key{Service: o.GetService(), Group: o.GetGroup()}
 	if o.GetInstance() == "" || key.Service == "" || key.Group == "" || o.GetRevision() == "" || o.GetAddress() == "" {
-		return fmt.Errorf("cannot add instance %q from host %s: the offer is missing required fields", o.GetInstance(), h.name)
+		return fmt.Errorf("cannot add instance %q from host %s: its ID, service, group, revision or address is missing", o.GetInstance(), h.name)
 	}
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	b := rt.backends[o.GetInstance()]
 	if b == nil {
-		b = &backend{shard: rt.ensureShardLocked(key), pool: newPool(o.GetAddress()), host: h}
+		b = &backend{queue: rt.ensureQueueLocked(key), pool: newConnPool(o.GetAddress()), host: h}
 		rt.backends[o.GetInstance()] = b
-	} else if b.host != h || b.shard.key != key || b.inst.Revision != o.GetRevision() ||
+	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
 		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.address != o.GetAddress() {
-		return fmt.Errorf("cannot add instance %q from host %s: the offer conflicts with an earlier one for the same ID", o.GetInstance(), h.name)
+		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, service, group, revision or address", o.GetInstance(), h.name)
 	}
-	b.shard.mu.Lock()
-	defer b.shard.mu.Unlock()
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
 	if b.inst == nil {
 		b.inst = &dispatch.Instance{
-			ID: o.GetInstance(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(), Owner: b,
+			ID: o.GetInstance(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(), UserData: b,
 		}
-		b.shard.q.Register(b.inst)
+		b.queue.q.Register(b.inst)
 	}
-	_, cs := b.shard.q.Offer(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
-	b.shard.execute(cs, nil)
+	_, cs := b.queue.q.AddCredits(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
+	b.queue.executeLocked(cs, nil)
 	return nil
 }
 
@@ -153,33 +151,33 @@ func (rt *router) backend(h *host, id string) *backend {
 	return nil
 }
 
-// withdraw stops new requests to instance id and confirms this to host h, even if id is unknown.
-func (rt *router) withdraw(h *host, id string) {
+// withdrawInstance stops new requests to an instance. It confirms to h even if the ID is unknown.
+func (rt *router) withdrawInstance(h *host, id string) {
 	b := rt.backend(h, id)
 	if b == nil {
-		if box := h.box.Load(); box != nil {
+		if box := h.outbox.Load(); box != nil {
 			box.update(func() { box.withdrawn[id] = struct{}{} })
 		}
 		return
 	}
-	b.shard.mu.Lock()
-	defer b.shard.mu.Unlock()
-	b.shard.execute(b.shard.q.Terminate(id), nil)
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	b.queue.executeLocked(b.queue.q.Terminate(id), nil)
 }
 
-// recall gives host h back the capacity for n concurrent requests to instance id, as it frees up.
-func (rt *router) recall(h *host, id string, n int) {
+// returnCredits gives n of an instance's credits back to host h, as soon as they are unused.
+func (rt *router) returnCredits(h *host, id string, n int) {
 	b := rt.backend(h, id)
 	if b == nil {
 		return
 	}
-	b.shard.mu.Lock()
-	defer b.shard.mu.Unlock()
-	b.shard.execute(b.shard.q.Recall(id, n), nil)
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	b.queue.executeLocked(b.queue.q.ReturnCredits(id, n), nil)
 }
 
-// removeInstance deletes an instance and closes its connections. The returned channel is closed once
-// all of them are.
+// removeInstance deletes an instance and closes its connections. The returned channel is closed when
+// no connection remains.
 func (rt *router) removeInstance(h *host, id string) <-chan struct{} {
 	rt.mu.Lock()
 	b := rt.backends[id]
@@ -190,34 +188,33 @@ func (rt *router) removeInstance(h *host, id string) <-chan struct{} {
 		return none
 	}
 	delete(rt.backends, id)
-	if r := b.outcomes.flush(id); r != nil && len(rt.finalOutcomes) < maxBatchRows {
+	if r := b.outcomes.flush(id); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
 		rt.finalOutcomes = append(rt.finalOutcomes, r)
 	}
-	b.shard.mu.Lock()
-	b.shard.execute(b.shard.q.Remove(id), nil)
-	if b.shard.q.Idle() {
-		delete(rt.shards, b.shard.key)
+	b.queue.mu.Lock()
+	b.queue.executeLocked(b.queue.q.Remove(id), nil)
+	if b.queue.q.Idle() {
+		delete(rt.queues, b.queue.key)
 	}
-	b.shard.mu.Unlock()
+	b.queue.mu.Unlock()
 	rt.mu.Unlock()
 	return b.pool.close()
 }
 
-// instancesOf returns the IDs of the host's instances that are not in except.
-func (rt *router) instancesOf(h *host, except map[string]bool) []string {
+// instanceIDs returns the IDs of h's instances, omitting those in excludedIDs.
+func (rt *router) instanceIDs(h *host, excludedIDs map[string]bool) []string {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	var out []string
 	for id, b := range rt.backends {
-		if b.host == h && !except[id] {
+		if b.host == h && !excludedIDs[id] {
 			out = append(out, id)
 		}
 	}
 	return out
 }
 
-// closeIdle closes connections that have exceeded the idle timeout.
-func (rt *router) closeIdle() {
+func (rt *router) closeIdleConns() {
 	rt.mu.Lock()
 	backends := slices.Collect(maps.Values(rt.backends))
 	rt.mu.Unlock()
@@ -226,8 +223,7 @@ func (rt *router) closeIdle() {
 	}
 }
 
-// close closes all upstream connections.
-func (rt *router) close() {
+func (rt *router) closeUpstreamConns() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	for _, b := range rt.backends {
@@ -242,11 +238,11 @@ func (g *Gateway) EvictHost(name string) {
 	h := g.router.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if box := h.box.Swap(nil); box != nil {
+	if box := h.outbox.Swap(nil); box != nil {
 		close(box.replaced)
 	}
 	clear(h.instances)
-	for _, id := range g.router.instancesOf(h, nil) {
+	for _, id := range g.router.instanceIDs(h, nil) {
 		g.router.removeInstance(h, id)
 	}
 }

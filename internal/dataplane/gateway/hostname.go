@@ -11,9 +11,9 @@ const localSuffix = ".localhost"
 // tagSeparator separates a tag from a host name: TAG---HOST.
 const tagSeparator = "---"
 
-// cleanHost lowercases a Host header and removes its port and trailing dot. It allocates only to
-// change case.
-func cleanHost(h string) string {
+// normalizeHostname lowercases a Host header and removes its port and trailing dot. It allocates only
+// to change case.
+func normalizeHostname(h string) string {
 	if strings.HasPrefix(h, "[") { // an IPv6 literal
 		if i := strings.IndexByte(h, ']'); i > 0 {
 			h = h[:i+1]
@@ -30,28 +30,26 @@ func cleanHost(h string) string {
 	return h
 }
 
-// checkHost validates a declared host name.
-func checkHost(h string) error {
+func validateHostname(h string) error {
 	switch {
 	case h == "":
 		return fmt.Errorf("host name is empty")
 	case len(h) > 253:
 		return fmt.Errorf("host name %.40q… is longer than 253 bytes", h)
-	case cleanHost(h) != h:
+	case normalizeHostname(h) != h:
 		return fmt.Errorf("host name %q must be lowercase, with no port or trailing dot", h)
 	case strings.Contains(h, tagSeparator):
 		return fmt.Errorf("host name %q must not contain %q, which is reserved for tags", h, tagSeparator)
 	}
 	for label := range strings.SplitSeq(h, ".") {
-		if err := checkLabel(label); err != nil {
+		if err := validateDNSLabel(label); err != nil {
 			return fmt.Errorf("host name %q: %w", h, err)
 		}
 	}
 	return nil
 }
 
-// checkLabel validates a DNS label.
-func checkLabel(s string) error {
+func validateDNSLabel(s string) error {
 	if s == "" || len(s) > 63 {
 		return fmt.Errorf("label %.40q must have 1 to 63 bytes", s)
 	}

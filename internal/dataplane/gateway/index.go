@@ -10,13 +10,13 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// index is a route table prepared for lookups. It is immutable.
-type index struct {
+// routeIndex is a route table prepared for lookups. It is immutable.
+type routeIndex struct {
 	version  view.Version
 	hosts    map[string]target   // keyed by normalized host name
 	services map[string]*service // keyed by service name
-	// known lists the untagged host names of services that are not deleted, sorted.
-	known []string
+	// hostnames lists the host names of live services, sorted and without TAG--- variants.
+	hostnames []string
 }
 
 // target is the service and tag that a host name selects.
@@ -27,27 +27,27 @@ type target struct {
 
 // service is a route prepared for serving requests.
 type service struct {
-	name    string
-	deleted bool
-	chooser *dispatch.Chooser
-	splits  []routetable.Split
-	shards  []*shard // the request queue of each split
-	limits  routetable.Limits
-	meter   *meter
+	name     string
+	deleted  bool
+	chooser  *dispatch.SplitChooser
+	splits   []routetable.Split
+	queues   []*groupQueue // the request queue of each split
+	limits   routetable.Limits
+	counters *statusCounters
 }
 
 func (s *service) firstByteTimeout() time.Duration {
 	if s.limits.FirstByte > 0 {
 		return s.limits.FirstByte
 	}
-	return routetable.DefaultFirstByte
+	return routetable.DefaultFirstByteTimeout
 }
 
-// buildIndex indexes a route table by host name, using prepare to convert each route. A contested
-// name goes to a live service over a deleted one, then to the service for which it is the default
-// NAME.localhost, then to the older route.
-func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *index {
-	ix := &index{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
+// buildIndex indexes a route table by host name, using newService to convert each route.
+func buildIndex(t *routetable.Table, newService func(routetable.Route) *service) *routeIndex {
+	ix := &routeIndex{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
+	// A contested name goes to a live service over a deleted one, then to the service for which it
+	// is the default NAME.localhost, then to the older route.
 	routes := t.Routes()
 	slices.SortStableFunc(routes, func(a, b routetable.Route) int {
 		switch {
@@ -59,27 +59,27 @@ func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *i
 		return cmp.Or(cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.Service, b.Service))
 	})
 	for _, r := range routes {
-		ix.services[r.Service] = prepare(r)
+		ix.services[r.Service] = newService(r)
 	}
 	for _, r := range routes {
 		if !r.Deleted {
-			ix.claim(r, r.Service+localSuffix)
+			ix.addHostname(r, r.Service+localSuffix)
 		}
 	}
 	for _, r := range routes {
 		for _, h := range r.Hosts {
-			ix.claim(r, h)
+			ix.addHostname(r, h)
 		}
 		if r.Deleted {
-			ix.claim(r, r.Service+localSuffix)
+			ix.addHostname(r, r.Service+localSuffix)
 		}
 	}
-	slices.Sort(ix.known)
+	slices.Sort(ix.hostnames)
 	return ix
 }
 
-// claim routes host, and TAG---host for each of r's tags, to r's service, unless host is taken.
-func (ix *index) claim(r routetable.Route, host string) {
+// addHostname routes host and its tagged forms (TAG---host) to r's service, unless host is taken.
+func (ix *routeIndex) addHostname(r routetable.Route, host string) {
 	if _, taken := ix.hosts[host]; taken {
 		return
 	}
@@ -88,7 +88,7 @@ func (ix *index) claim(r routetable.Route, host string) {
 	if r.Deleted {
 		return
 	}
-	ix.known = append(ix.known, host)
+	ix.hostnames = append(ix.hostnames, host)
 	for _, s := range r.Splits {
 		if s.Tag != "" {
 			ix.hosts[s.Tag+tagSeparator+host] = target{svc: svc, tag: s.Tag}
@@ -97,7 +97,7 @@ func (ix *index) claim(r routetable.Route, host string) {
 }
 
 // find returns the target for a Host header.
-func (ix *index) find(host string) (target, bool) {
-	t, ok := ix.hosts[cleanHost(host)]
+func (ix *routeIndex) find(host string) (target, bool) {
+	t, ok := ix.hosts[normalizeHostname(host)]
 	return t, ok
 }

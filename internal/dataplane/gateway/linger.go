@@ -71,16 +71,19 @@ func (l *downstreamListener) linger(c *downstreamConn) bool {
 	}
 	l.lingering[c] = struct{}{}
 	l.lingerWG.Go(func() {
-		defer l.closeLingering(c)
-		if c.in.force(time.Now().Add(lingerTimeout)) == nil {
-			discard(c.TCPConn)
+		if c.readDeadline.setOnSocket(time.Now().Add(lingerTimeout)) == nil {
+			discardInput(c.TCPConn)
 		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.lingering, c)
+		_ = c.TCPConn.Close()
 	})
 	return true
 }
 
-// discard reads until the other end has closed, or the deadline.
-func discard(c *net.TCPConn) {
+// discardInput reads and drops data until the peer closes c or the read deadline passes.
+func discardInput(c *net.TCPConn) {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
 	for {
@@ -90,13 +93,7 @@ func discard(c *net.TCPConn) {
 	}
 }
 
-func (l *downstreamListener) closeLingering(c *downstreamConn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.lingering, c)
-	_ = c.TCPConn.Close()
-}
-
+// isLingering reports whether c is being kept open only to discard its remaining input.
 func (l *downstreamListener) isLingering(c *downstreamConn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,6 +107,6 @@ func (l *downstreamListener) stopLingering() {
 	defer l.mu.Unlock()
 	l.stopped = true
 	for c := range l.lingering {
-		_ = c.TCPConn.Close() // unblocks discard
+		_ = c.TCPConn.Close() // unblocks discardInput
 	}
 }

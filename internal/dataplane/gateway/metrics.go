@@ -14,23 +14,23 @@ import (
 // metrics contains the gateway's Prometheus metrics. Per-service counters are resolved once per route
 // table rather than per request.
 type metrics struct {
-	requests   *prometheus.CounterVec // by service and status class
-	latency    prometheus.Histogram
-	retries    prometheus.Counter
-	dropped    prometheus.Counter // outcome rows that could not be reported
-	ejections  prometheus.Counter
-	unanswered prometheus.Counter // requests abandoned at an unresponsive instance
-	noService  *meter
-	calls      calls
+	requests        *prometheus.CounterVec // by service and status class
+	latency         prometheus.Histogram
+	retries         prometheus.Counter
+	droppedOutcomes prometheus.Counter // per-instance outcome summaries that could not be sent
+	ejections       prometheus.Counter
+	unanswered      prometheus.Counter // requests abandoned at an unresponsive instance
+	noService       *statusCounters    // requests that match no service
+	totals          requestTotals
 
-	rejectedOffers *prometheus.CounterVec
+	rejectedOffers *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
 
-	mu     sync.Mutex
-	meters map[string]*meter // keyed by service name
+	mu        sync.Mutex
+	byService map[string]*statusCounters // keyed by service name
 }
 
-// meter counts one service's requests by HTTP status class, indexed by status/100.
-type meter struct{ class [6]prometheus.Counter }
+// statusCounters counts one service's requests by HTTP status class, indexed by status/100.
+type statusCounters struct{ byClass [6]prometheus.Counter }
 
 var statusClasses = [6]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
 
@@ -46,7 +46,7 @@ func newMetrics() *metrics {
 		retries: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
 		}),
-		dropped: prometheus.NewCounter(prometheus.CounterOpts{
+		droppedOutcomes: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Request result summaries (one per instance per second) that could not be sent to the control plane.",
 		}),
 		ejections: prometheus.NewCounter(prometheus.CounterOpts{
@@ -56,58 +56,58 @@ func newMetrics() *metrics {
 			Name: "fairlead_gateway_unanswered_total", Help: "Requests that clients abandoned while the instance was unresponsive.",
 		}),
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances rejected because they are not assigned to the host that announced them.",
+			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
 		}, []string{"host"}),
-		meters: map[string]*meter{},
+		byService: map[string]*statusCounters{},
 	}
 	m.noService = m.forService("")
 	return m
 }
 
 // forService returns a service's counters. The empty name counts requests that match no service.
-func (m *metrics) forService(service string) *meter {
+func (m *metrics) forService(service string) *statusCounters {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if k := m.meters[service]; k != nil {
+	if k := m.byService[service]; k != nil {
 		return k
 	}
-	k := &meter{}
+	k := &statusCounters{}
 	for i, class := range statusClasses {
-		k.class[i] = m.requests.WithLabelValues(service, class)
+		k.byClass[i] = m.requests.WithLabelValues(service, class)
 	}
-	m.meters[service] = k
+	m.byService[service] = k
 	return k
 }
 
-// calls counts requests since startup.
-type calls struct{ all, failed, unroutable atomic.Uint64 }
+// requestTotals holds the counters that [Gateway.RequestTotals] returns.
+type requestTotals struct{ all, failed, unroutable atomic.Uint64 }
 
-// Calls returns the number of requests since startup, excluding unknown host names: the total, those
-// that failed with a 5xx status, and those with no route or available instance.
-func (g *Gateway) Calls() (all, failed, unroutable uint64) {
-	c := &g.metrics.calls
+// RequestTotals counts the requests since startup, except those for unknown host names. unroutable
+// counts those with no route or available instance. failed counts the other 5xx responses.
+func (g *Gateway) RequestTotals() (total, failed, unroutable uint64) {
+	c := &g.metrics.totals
 	return c.all.Load(), c.failed.Load(), c.unroutable.Load()
 }
 
 func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 	if x.svc != nil || x.unroutable {
-		m.calls.all.Add(1)
+		m.totals.all.Add(1)
 		switch {
 		case x.unroutable:
-			m.calls.unroutable.Add(1)
+			m.totals.unroutable.Add(1)
 		case x.status >= 500:
-			m.calls.failed.Add(1)
+			m.totals.failed.Add(1)
 		}
 	}
 	k := m.noService
 	if x.svc != nil {
-		k = x.svc.meter
+		k = x.svc.counters
 	}
 	class := x.status / 100
 	if class < 1 || class > 5 {
 		class = 0
 	}
-	k.class[class].Inc()
+	k.byClass[class].Inc()
 	m.latency.Observe(elapsed.Seconds())
 }
 
@@ -122,7 +122,7 @@ func newGauges(rt *router) prometheus.Collector {
 	c.Scrape = func(out telemetry.Samples) {
 		for _, s := range rt.queueStats() {
 			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
-			out.Gauge(permits, float64(s.permits), s.service, s.group)
+			out.Gauge(permits, float64(s.inFlight), s.service, s.group)
 			out.Gauge(credits, float64(s.credits), s.service, s.group)
 		}
 		for _, s := range rt.currentViews() {
@@ -138,7 +138,7 @@ func newGauges(rt *router) prometheus.Collector {
 }
 
 func (m *metrics) register(r prometheus.Registerer, rt *router) error {
-	for _, c := range []prometheus.Collector{m.requests, m.latency, m.retries, m.dropped, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt)} {
+	for _, c := range []prometheus.Collector{m.requests, m.latency, m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt)} {
 		if err := r.Register(c); err != nil {
 			return err
 		}
@@ -148,22 +148,22 @@ func (m *metrics) register(r prometheus.Registerer, rt *router) error {
 
 // queueStats is a snapshot of one request queue, for metrics.
 type queueStats struct {
-	service, group            string
-	waiting, permits, credits int // requests queued, in flight, and allowed in flight
+	service, group             string
+	waiting, inFlight, credits int // requests queued, in flight, and allowed in flight
 }
 
 func (rt *router) queueStats() []queueStats {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	out := make([]queueStats, 0, len(rt.shards))
-	for k, sh := range rt.shards {
-		sh.mu.Lock()
-		s := queueStats{service: k.Service, group: k.Group, waiting: sh.q.Waiting()}
-		for _, in := range sh.q.Instances() {
-			s.permits += in.InUse()
-			s.credits += in.Owned()
+	out := make([]queueStats, 0, len(rt.queues))
+	for k, gq := range rt.queues {
+		gq.mu.Lock()
+		s := queueStats{service: k.Service, group: k.Group, waiting: gq.q.Waiting()}
+		for _, in := range gq.q.Instances() {
+			s.inFlight += in.InFlight()
+			s.credits += in.Credits()
 		}
-		sh.mu.Unlock()
+		gq.mu.Unlock()
 		out = append(out, s)
 	}
 	return out

@@ -12,21 +12,21 @@ import (
 // bounded by the number of instances and request queues.
 type outbox struct {
 	wake     chan struct{} // capacity 1
-	replaced chan struct{} // closed when a newer stream takes its place
+	replaced chan struct{} // closed when the host reconnects or is evicted
 
 	mu        sync.Mutex
-	welcome   *pb.CreditWelcome
-	refused   map[string]int32    // request capacity discarded after a refusal, by instance ID
-	returned  map[string]int32    // request capacity given back to the host, by instance ID
+	welcome   *pb.CreditWelcome   // the stream's first message; nil once sent
+	refused   map[string]int32    // credits dropped as the instance was unreachable or rejected, by its ID
+	returned  map[string]int32    // credits given back to the host, by instance ID
 	withdrawn map[string]struct{} // IDs of instances that get no new requests
-	ended     map[string]struct{} // IDs of exited instances with no connections left
-	demand    map[string]int32    // queue length by group
+	exited    map[string]struct{} // IDs of exited instances with no connections left
+	demand    map[string]int32    // queue length by request group
 }
 
 func newOutbox() *outbox {
 	return &outbox{
 		wake: make(chan struct{}, 1), replaced: make(chan struct{}), refused: map[string]int32{}, returned: map[string]int32{},
-		withdrawn: map[string]struct{}{}, ended: map[string]struct{}{}, demand: map[string]int32{},
+		withdrawn: map[string]struct{}{}, exited: map[string]struct{}{}, demand: map[string]int32{},
 	}
 }
 
@@ -38,15 +38,14 @@ func (o *outbox) update(f func()) {
 	notify.Signal(o.wake)
 }
 
-// command queues a message telling the host that an instance's request capacity was given back
-// (Return) or discarded (Refuse), or that it gets no new requests (Withdraw).
-func (o *outbox) command(c *dispatch.Command) {
+// addCommand queues the message that notifies the host of c.
+func (o *outbox) addCommand(c *dispatch.Command) {
 	o.update(func() {
 		id := c.Instance.ID
 		switch c.Verb {
-		case dispatch.Return:
+		case dispatch.ReturnCredits:
 			o.returned[id] += int32(c.N)
-		case dispatch.Refuse:
+		case dispatch.ReportRefused:
 			o.refused[id] += int32(c.N)
 		case dispatch.Withdraw:
 			o.withdrawn[id] = struct{}{}
@@ -54,9 +53,8 @@ func (o *outbox) command(c *dispatch.Command) {
 	})
 }
 
-// dropCredits discards the unsent messages about request capacity (credits) given up for an instance.
-// A new stream calls it because its first message states the remaining capacity.
-func (o *outbox) dropCredits(instance string) {
+// dropCreditUpdates deletes the unsent messages that report changes to an instance's credits.
+func (o *outbox) dropCreditUpdates(instance string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(o.returned, instance)
@@ -83,7 +81,7 @@ func (o *outbox) flush() []*pb.ExchangeResponse {
 	for id := range o.withdrawn {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Withdrawn{Withdrawn: &pb.WithdrawalAck{Instance: id}}})
 	}
-	for id := range o.ended {
+	for id := range o.exited {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_ExitAck{ExitAck: &pb.ExitAck{Instance: id}}})
 	}
 	for g, n := range o.demand {
@@ -92,7 +90,7 @@ func (o *outbox) flush() []*pb.ExchangeResponse {
 	clear(o.refused)
 	clear(o.returned)
 	clear(o.withdrawn)
-	clear(o.ended)
+	clear(o.exited)
 	clear(o.demand)
 	return out
 }

@@ -19,16 +19,16 @@ type outcomeCounters struct {
 	timing                          outcome.Recorder
 }
 
-// recordOutcome counts the attempt's result. It ignores local resource exhaustion, and client
-// cancellations unless the instance is unresponsive.
+// recordOutcome counts the attempt as a success or failure of its instance. Errors that are not the
+// instance's fault, such as the gateway running out of file descriptors, count as neither.
 func (a *attempt) recordOutcome(err error) {
 	s := &a.backend.outcomes
-	if a.c != nil {
-		s.bytes.Add(uint64(a.c.written.Load() + a.c.received.Load()))
+	if a.conn != nil {
+		s.bytes.Add(uint64(a.conn.written.Load() + a.conn.received.Load()))
 	}
 	switch {
 	case a.x.canceler.isCanceled():
-		if a.unanswered(time.Now()) {
+		if a.abandonedDuringStall(time.Now()) {
 			a.x.g.metrics.unanswered.Inc()
 			s.unanswered.Add(1)
 			s.failed.Add(1)
@@ -37,7 +37,7 @@ func (a *attempt) recordOutcome(err error) {
 	case err == nil && a.head.status < http.StatusInternalServerError:
 		s.ok.Add(1)
 		s.timing.Record(a.latency, 0)
-	case a.c == nil && errors.Is(err, syscall.ECONNREFUSED):
+	case a.conn == nil && errors.Is(err, syscall.ECONNREFUSED):
 		s.refused.Add(1)
 		s.failed.Add(1)
 	default:
@@ -57,15 +57,15 @@ func (s *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
 	return r
 }
 
-// flushOutcomes returns and resets the request outcomes of all instances. If disconnected from the
-// control plane, it also ejects (temporarily stops using) those that fail more than their peers.
+// flushOutcomes returns and resets the outcome counts of all instances. If the gateway is
+// disconnected from the control plane, it also ejects instances that fail more than their peers.
 func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
 	rt.mu.Lock()
 	rows := rt.finalOutcomes
 	rt.finalOutcomes = nil
-	byShard := make(map[*shard]map[string]dispatch.Results, len(rt.shards))
-	for _, sh := range rt.shards {
-		byShard[sh] = nil
+	byQueue := make(map[*groupQueue]map[string]dispatch.Results, len(rt.queues))
+	for _, gq := range rt.queues {
+		byQueue[gq] = nil
 	}
 	for id, m := range rt.backends {
 		r := m.outcomes.flush(id)
@@ -73,18 +73,18 @@ func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.Ins
 			continue
 		}
 		rows = append(rows, r)
-		if byShard[m.shard] == nil {
-			byShard[m.shard] = map[string]dispatch.Results{}
+		if byQueue[m.queue] == nil {
+			byQueue[m.queue] = map[string]dispatch.Results{}
 		}
-		byShard[m.shard][id] = dispatch.Results{OK: r.GetOk(), Failed: r.GetFailed()}
+		byQueue[m.queue][id] = dispatch.Results{OK: r.GetOk(), Failed: r.GetFailed()}
 	}
 	rt.mu.Unlock()
 	var ejections []dispatch.Ejection
-	for sh, results := range byShard {
-		sh.mu.Lock()
-		out, cs := sh.q.EvaluateOutliers(results, disconnected, now)
-		sh.execute(cs, nil)
-		sh.mu.Unlock()
+	for gq, results := range byQueue {
+		gq.mu.Lock()
+		out, cs := gq.q.EvaluateOutliers(results, disconnected, now)
+		gq.executeLocked(cs, nil)
+		gq.mu.Unlock()
 		ejections = append(ejections, out...)
 	}
 	return rows, ejections

@@ -13,9 +13,9 @@ import (
 
 var errInstanceGone = errors.New("the instance has exited")
 
-// pool manages the connections to one instance. They are never reused for another instance at the
+// connPool manages the connections to one instance. They are never reused for another instance at the
 // same address.
-type pool struct {
+type connPool struct {
 	address string
 	ctx     context.Context // canceled by close
 	cancel  context.CancelFunc
@@ -29,19 +29,19 @@ type pool struct {
 	live    map[*upstreamConn]struct{}
 	dialing int
 	closed  bool
-	empty   chan struct{} // closed once the pool and all its connections are closed
+	drained chan struct{} // closed once the pool and all its connections are closed
 }
 
-func newPool(address string) *pool {
+func newConnPool(address string) *connPool {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &pool{
+	return &connPool{
 		address: address, ctx: ctx, cancel: cancel,
-		live: map[*upstreamConn]struct{}{}, empty: make(chan struct{}),
+		live: map[*upstreamConn]struct{}{}, drained: make(chan struct{}),
 	}
 }
 
 // get returns a connection that is idle and alive, or dials one.
-func (p *pool) get(e *canceler, deadline time.Time) (*upstreamConn, error) {
+func (p *connPool) get(canceler *canceler, deadline time.Time) (*upstreamConn, error) {
 	p.mu.Lock()
 	for n := len(p.idle); n > 0 && !p.closed; n = len(p.idle) {
 		c := p.idle[n-1]
@@ -62,16 +62,16 @@ func (p *pool) get(e *canceler, deadline time.Time) (*upstreamConn, error) {
 	}
 	p.dialing++
 	p.mu.Unlock()
-	return p.dial(e, deadline)
+	return p.dial(canceler, deadline)
 }
 
-func (p *pool) dial(e *canceler, deadline time.Time) (*upstreamConn, error) {
+func (p *connPool) dial(canceler *canceler, deadline time.Time) (*upstreamConn, error) {
 	ctx, cancel := context.WithDeadline(p.ctx, deadline)
 	defer cancel()
-	if !e.closeOnCancel(closerFunc(cancel)) {
+	if !canceler.closeOnCancel(closerFunc(cancel)) {
 		cancel()
 	}
-	defer e.release()
+	defer canceler.clearCloser()
 	d := net.Dialer{KeepAlive: 15 * time.Second}
 	nc, err := d.DialContext(ctx, "tcp", p.address)
 	p.mu.Lock()
@@ -95,7 +95,7 @@ func (p *pool) dial(e *canceler, deadline time.Time) (*upstreamConn, error) {
 }
 
 // put returns a reusable connection to the pool.
-func (p *pool) put(c *upstreamConn) {
+func (p *connPool) put(c *upstreamConn) {
 	c.idleSince = time.Now()
 	p.mu.Lock()
 	if !p.closed && len(p.idle) < maxIdleConns {
@@ -107,26 +107,26 @@ func (p *pool) put(c *upstreamConn) {
 	c.Close()
 }
 
-func (p *pool) remove(c *upstreamConn) {
+func (p *connPool) remove(c *upstreamConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.live, c)
 	p.signalIfDrainedLocked()
 }
 
-// signalIfDrainedLocked closes p.empty once the pool is closed and has no connections or dials left.
-func (p *pool) signalIfDrainedLocked() {
+// signalIfDrainedLocked closes p.drained once the pool is closed and has no connections or dials.
+func (p *connPool) signalIfDrainedLocked() {
 	if p.closed && len(p.live) == 0 && p.dialing == 0 {
 		select {
-		case <-p.empty:
+		case <-p.drained:
 		default:
-			close(p.empty)
+			close(p.drained)
 		}
 	}
 }
 
-// closeIdle closes connections that have been idle for at least d.
-func (p *pool) closeIdle(d time.Duration) {
+// closeIdleConns closes connections that have been idle for at least d.
+func (p *connPool) closeIdle(d time.Duration) {
 	now := time.Now()
 	p.mu.Lock()
 	n := 0
@@ -142,7 +142,7 @@ func (p *pool) closeIdle(d time.Duration) {
 }
 
 // close closes all connections, including those in use. done is closed when none remain.
-func (p *pool) close() (done <-chan struct{}) {
+func (p *connPool) close() (done <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true
 	all := slices.Collect(maps.Keys(p.live))
@@ -153,5 +153,5 @@ func (p *pool) close() (done <-chan struct{}) {
 	for _, c := range all {
 		c.Close()
 	}
-	return p.empty
+	return p.drained
 }

@@ -16,8 +16,8 @@ import (
 const (
 	reportInterval = time.Second
 	// maxPendingBatches limits the unsent batches of request outcomes. Further ones are dropped.
-	maxPendingBatches = 3
-	maxBatchRows      = 20_000
+	maxPendingBatches    = 3
+	maxInstancesPerBatch = 20_000
 )
 
 // ReportConfig configures [Gateway.Report].
@@ -27,7 +27,7 @@ type ReportConfig struct {
 	// Dial contains the dial options, including credentials.
 	Dial []grpc.DialOption
 	// Disconnected, if set, reports whether the control plane has been unreachable long enough for
-	// health data to be stale. The gateway then decides by itself to avoid failing instances.
+	// views to be stale. The gateway then ejects failing instances by itself.
 	Disconnected func() bool
 	// Zone is the gateway's zone, if known.
 	Zone string
@@ -53,11 +53,11 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 			g.metrics.ejections.Inc()
 			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
 		}
-		for batch := range slices.Chunk(rows, maxBatchRows) {
+		for batch := range slices.Chunk(rows, maxInstancesPerBatch) {
 			select {
 			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Zone: cfg.Zone}:
 			default:
-				g.metrics.dropped.Add(float64(len(batch)))
+				g.metrics.droppedOutcomes.Add(float64(len(batch)))
 			}
 			number++
 		}
@@ -88,7 +88,7 @@ func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-c
 			err = s.stream.Send(b)
 		}
 		if s == nil || err != nil {
-			g.metrics.dropped.Add(float64(len(b.GetRows())))
+			g.metrics.droppedOutcomes.Add(float64(len(b.GetRows())))
 			g.log.Debug("cannot send request results to the control plane; dropping the batch", "server", address, "error", err)
 			s.close()
 			s = nil

@@ -6,12 +6,11 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 )
 
-// prepare validates the request and sets up its ID and body. It returns false after sending an error
-// response.
-func (x *exchange) prepare() bool {
+// prepareRequest validates the request and sets up its ID and body. On failure, it sends an error
+// response and returns false.
+func (x *exchange) prepareRequest() bool {
 	r := x.r
 	if r.Method == http.MethodConnect {
 		x.fail(http.StatusMethodNotAllowed, "bad-request", "method CONNECT is not proxied")
@@ -40,7 +39,7 @@ func newRequestID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// writeHead writes the request line and headers to c's buffer, which may flush.
+// writeHead writes the request line and headers to c's buffered writer.
 func (x *exchange) writeHead(c *upstreamConn) {
 	r, w := x.r, c.bw
 	w.WriteString(r.Method)
@@ -114,8 +113,8 @@ func (x *exchange) writeFraming(c *upstreamConn) {
 	switch {
 	case x.body.size < 0:
 		w.WriteString("Transfer-Encoding: chunked\r\n")
-		if x.body.declared != "" {
-			writeField(w, "Trailer", x.body.declared)
+		if x.body.declaredTrailers != "" {
+			writeField(w, "Trailer", x.body.declaredTrailers)
 		}
 	case x.body.size > 0 || len(r.Header["Content-Length"]) > 0:
 		var num [20]byte
@@ -143,5 +142,3 @@ func (x *exchange) idempotent() bool {
 	}
 	return x.svc.limits.Idempotent
 }
-
-func (x *exchange) timeUntilDeadline() time.Duration { return time.Until(x.deadline) }

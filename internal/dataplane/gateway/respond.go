@@ -7,7 +7,7 @@ import (
 )
 
 // forward1xx forwards an informational response, such as 103 Early Hints.
-func (x *exchange) forward1xx(h head) {
+func (x *exchange) forward1xx(h responseHead) {
 	if !x.r.ProtoAtLeast(1, 1) {
 		return // an HTTP/1.0 client would treat it as final
 	}
@@ -20,18 +20,18 @@ func (x *exchange) forward1xx(h head) {
 
 // copyHeader copies end-to-end headers. It drops Fairlead- headers so that an instance cannot
 // impersonate the gateway.
-func (x *exchange) copyHeader(to, from http.Header) {
-	drop := connectionHeaders(from["Connection"])
-	for k, vs := range from {
+func (x *exchange) copyHeader(dst, src http.Header) {
+	drop := connectionHeaders(src["Connection"])
+	for k, vs := range src {
 		if !hopByHop(k) && !drop[k] && !strings.HasPrefix(k, "Fairlead-") {
-			to[k] = vs
+			dst[k] = vs
 		}
 	}
 }
 
-// respond forwards the response. It returns an error only if nothing was forwarded. Later failures
-// abort the client connection, so that a truncated response cannot appear complete.
-func (a *attempt) respond(f framing) error {
+// forwardResponse sends the instance's response to the client. It returns an error only if nothing
+// was sent. Later failures abort the connection, so a truncated response cannot appear complete.
+func (a *attempt) forwardResponse(f framing) error {
 	var err error
 	if f.chunked {
 		err = a.copyChunked()
@@ -40,10 +40,10 @@ func (a *attempt) respond(f framing) error {
 		err = a.copyBody(f)
 	}
 	// Do not reuse a connection that a cancellation may be closing.
-	if a.reuse = f.keepAlive && err == nil && a.c.br.Buffered() == 0; !a.x.canceler.release() {
-		a.reuse = false
+	if a.reusable = f.keepAlive && err == nil && a.conn.br.Buffered() == 0; !a.x.canceler.clearCloser() {
+		a.reusable = false
 	}
-	if err != nil && a.x.forwarded {
+	if err != nil && a.x.sentHeader {
 		if !a.clientWriteFailed {
 			a.recordOutcome(err) // the instance truncated the response
 		}
@@ -56,10 +56,10 @@ func (a *attempt) respond(f framing) error {
 // writeHeader forwards the response head. Later calls do nothing.
 func (a *attempt) writeHeader() {
 	x, h := a.x, a.head
-	if x.forwarded {
+	if x.sentHeader {
 		return
 	}
-	x.forwarded, x.status = true, h.status
+	x.sentHeader, x.status = true, h.status
 	to := x.w.Header()
 	x.copyHeader(to, h.header)
 	a.addGatewayHeaders(to)
@@ -73,31 +73,31 @@ func (a *attempt) writeHeader() {
 }
 
 // addGatewayHeaders sets the request ID, revision and route table version.
-func (a *attempt) addGatewayHeaders(to http.Header) {
+func (a *attempt) addGatewayHeaders(dst http.Header) {
 	x := a.x
-	v := [3]string{x.id, a.backend.inst.Revision, x.ticket.rules.Text}
-	to["X-Request-Id"] = v[0:1:1]
+	v := [3]string{x.id, a.backend.inst.Revision, x.entry.rules.VersionText}
+	dst["X-Request-Id"] = v[0:1:1]
 	if !x.g.cfg.HideRouteHeaders {
-		to["Fairlead-Revision"] = v[1:2:2]
-		to["Fairlead-Table"] = v[2:3:3]
+		dst["Fairlead-Revision"] = v[1:2:2]
+		dst["Fairlead-Table"] = v[2:3:3]
 	}
 }
 
 // copyBody forwards a body that is not chunked, flushing before each blocking read.
 func (a *attempt) copyBody(f framing) error {
-	c := a.c
+	c := a.conn
 	switch {
 	case f.noBody || f.length == 0:
 		return nil
 	case f.length < 0:
-		return a.stream(c.br)
+		return a.copyToClient(c.br)
 	}
 	if n := int(min(f.length, int64(c.br.Buffered()))); n > 0 {
 		b, err := c.br.Peek(n)
 		if err != nil {
 			return err
 		}
-		if err := a.write(b); err != nil {
+		if err := a.writeToClient(b); err != nil {
 			return err
 		}
 		if _, err := c.br.Discard(n); err != nil {
@@ -113,8 +113,8 @@ func (a *attempt) copyBody(f framing) error {
 
 // copyN forwards exactly n bytes of the response body to the client.
 func (a *attempt) copyN(n int64) error {
-	src := io.LimitedReader{R: a.c.br, N: n}
-	if err := a.stream(&src); err != nil {
+	src := io.LimitedReader{R: a.conn.br, N: n}
+	if err := a.copyToClient(&src); err != nil {
 		return err
 	}
 	if src.N > 0 {
@@ -123,24 +123,22 @@ func (a *attempt) copyN(n int64) error {
 	return nil
 }
 
-// write sends response data to the client.
-func (a *attempt) write(p []byte) error {
+func (a *attempt) writeToClient(p []byte) error {
 	_, err := a.x.w.Write(p)
 	a.clientWriteFailed = a.clientWriteFailed || err != nil
 	return err
 }
 
-// stream copies the response body from src to the client until EOF.
-func (a *attempt) stream(src io.Reader) error {
+func (a *attempt) copyToClient(src io.Reader) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
 	for {
-		if a.c.br.Buffered() == 0 {
+		if a.conn.br.Buffered() == 0 {
 			a.flushToClient()
 		}
 		n, err := src.Read(*buf)
 		if n > 0 {
-			if err := a.write((*buf)[:n]); err != nil {
+			if err := a.writeToClient((*buf)[:n]); err != nil {
 				return err
 			}
 		}

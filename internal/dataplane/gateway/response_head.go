@@ -13,15 +13,15 @@ import (
 
 var errMalformed = errors.New("invalid HTTP/1.1 response")
 
-// head is a response's status line and header fields.
-type head struct {
-	status int
-	minor  int // minor HTTP version
-	header http.Header
+// responseHead is a response's status line and header fields.
+type responseHead struct {
+	status     int
+	protoMinor int
+	header     http.Header
 }
 
 // readHead reads the head of a final or informational response.
-func (c *upstreamConn) readHead() (head, error) {
+func (c *upstreamConn) readHead() (responseHead, error) {
 	c.readLimit = maxResponseHeader + c.br.Buffered()
 	defer func() { c.readLimit = -1 }()
 	line, err := c.br.ReadSlice('\n')
@@ -29,11 +29,11 @@ func (c *upstreamConn) readHead() (head, error) {
 		if errors.Is(err, bufio.ErrBufferFull) {
 			err = fmt.Errorf("%w: status line is too long", errMalformed)
 		}
-		return head{}, err
+		return responseHead{}, err
 	}
-	h, ok := parseStatus(line)
+	h, ok := parseStatusLine(line)
 	if !ok {
-		return head{}, fmt.Errorf("%w: malformed status line %.40q", errMalformed, line)
+		return responseHead{}, fmt.Errorf("%w: malformed status line %.40q", errMalformed, line)
 	}
 	h.header, err = c.readFields()
 	return h, err
@@ -73,23 +73,23 @@ func trimFieldNames(h http.Header) error {
 	return nil
 }
 
-// parseStatus reads "HTTP/1.1 200 OK".
-func parseStatus(line []byte) (head, bool) {
+// parseStatusLine parses a line such as "HTTP/1.1 200 OK" and reports whether it is valid.
+func parseStatusLine(line []byte) (responseHead, bool) {
 	line = bytes.TrimRight(line, "\r\n")
 	if len(line) < 12 || !bytes.HasPrefix(line, []byte("HTTP/1.")) || line[8] != ' ' {
-		return head{}, false
+		return responseHead{}, false
 	}
 	if len(line) > 12 && line[12] != ' ' {
-		return head{}, false
+		return responseHead{}, false
 	}
-	h := head{minor: int(line[7]) - '0'}
+	h := responseHead{protoMinor: int(line[7]) - '0'}
 	for _, d := range line[9:12] {
 		if d < '0' || d > '9' {
-			return head{}, false
+			return responseHead{}, false
 		}
 		h.status = h.status*10 + int(d-'0')
 	}
-	return h, (h.minor == 0 || h.minor == 1) && h.status >= 100
+	return h, (h.protoMinor == 0 || h.protoMinor == 1) && h.status >= 100
 }
 
 // framing describes how a response body is delimited.
@@ -100,12 +100,12 @@ type framing struct {
 	keepAlive bool  // the connection can be used again
 }
 
-func (h head) framing(method string) (framing, error) {
-	f := framing{length: -1, keepAlive: h.minor == 1}
+func (h responseHead) framing(method string) (framing, error) {
+	f := framing{length: -1, keepAlive: h.protoMinor == 1}
 	for _, v := range h.header["Connection"] {
 		if hasToken(v, "close") {
 			f.keepAlive = false
-		} else if h.minor == 0 && hasToken(v, "keep-alive") {
+		} else if h.protoMinor == 0 && hasToken(v, "keep-alive") {
 			f.keepAlive = true
 		}
 	}

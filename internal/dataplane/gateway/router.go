@@ -11,11 +11,11 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// router connects the dispatch queues to routes, views and hosts. The lock order is host.mu,
-// router.mu, shard.mu, outbox.mu.
+// router owns the request queues and updates them as the route table, views and hosts change. The
+// lock order is host.mu, router.mu, groupQueue.mu, outbox.mu.
 type router struct {
 	mu            sync.Mutex
-	shards        map[dispatch.Key]*shard
+	queues        map[dispatch.Key]*groupQueue
 	backends      map[string]*backend      // keyed by instance ID
 	finalOutcomes []*pb.InstanceOutcomes   // from instances removed since the last flush
 	hosts         map[string]*host         // keyed by host name
@@ -24,15 +24,15 @@ type router struct {
 	viewSource    Views                    // may be nil
 	zone          string                   // preferred zone, if any
 
-	index atomic.Pointer[index]
-	boxes atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
-	meter func(service string) *meter
+	index       atomic.Pointer[routeIndex]
+	outboxes    atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
+	countersFor func(service string) *statusCounters
 
 	newQueue func() *dispatch.Queue // replaced in tests
 }
 
-// shard holds the request queue for one group of instances (by default, a revision) and its lock.
-type shard struct {
+// groupQueue is one request group's dispatch queue, with the lock that guards it.
+type groupQueue struct {
 	key dispatch.Key
 	mu  sync.Mutex
 	q   *dispatch.Queue
@@ -46,15 +46,15 @@ type shard struct {
 // backend is the gateway's state for one instance.
 type backend struct {
 	inst     *dispatch.Instance
-	shard    *shard
-	pool     *pool
+	queue    *groupQueue
+	pool     *connPool
 	host     *host
 	outcomes outcomeCounters
 	stall    stallTracker
 }
 
-// ticket is a request's queue entry and the queue's decision on it.
-type ticket struct {
+// queueEntry is a request submitted to a queue, and the queue's decision on it.
+type queueEntry struct {
 	dispatch.Request
 	ready    chan struct{} // capacity 1; signals the decision to a queued request
 	decision dispatch.Verb
@@ -63,25 +63,25 @@ type ticket struct {
 	rules    *dispatch.Rules
 }
 
-func newRouter(meter func(string) *meter, views Views, zone string) *router {
+func newRouter(countersFor func(string) *statusCounters, views Views, zone string) *router {
 	rt := &router{
 		newQueue: dispatch.NewQueue,
-		shards:   map[dispatch.Key]*shard{}, backends: map[string]*backend{},
-		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone, meter: meter,
+		queues:   map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
+		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone, countersFor: countersFor,
 	}
-	rt.boxes.Store(new([]*outbox))
+	rt.outboxes.Store(new([]*outbox))
 	return rt
 }
 
-// apply installs a route table. Once it returns, no request is dispatched under an older one.
-func (rt *router) apply(t *routetable.Table) {
+// applyTable installs a route table. Once it returns, no request is dispatched under an older one.
+func (rt *router) applyTable(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.applyTableLocked(t)
 }
 
-// applyInitial installs t unless a table has already been applied.
-func (rt *router) applyInitial(t *routetable.Table) {
+// applyInitialTable installs t unless a table has already been applied.
+func (rt *router) applyInitialTable(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	if rt.index.Load() == nil {
@@ -93,135 +93,134 @@ func (rt *router) applyTableLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
-	rules := map[*shard]*dispatch.Rules{}
+	rules := map[*groupQueue]*dispatch.Rules{}
 	ix := buildIndex(t, func(r routetable.Route) *service {
 		s := &service{
 			name: r.Service, deleted: r.Deleted, splits: r.Splits, limits: r.Limits,
-			chooser: dispatch.NewChooser(r.Splits), meter: rt.meter(r.Service),
+			chooser: dispatch.NewSplitChooser(r.Splits), counters: rt.countersFor(r.Service),
 		}
-		groupRules := dispatch.RulesOf(t.Version, r)
+		groupRules := dispatch.RulesByGroup(t.Version, r)
 		for _, sp := range r.Splits {
-			sh := rt.ensureShardLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
-			s.shards = append(s.shards, sh)
-			rules[sh] = groupRules[sp.Group]
+			gq := rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
+			s.queues = append(s.queues, gq)
+			rules[gq] = groupRules[sp.Group]
 		}
 		return s
 	})
-	for _, sh := range rt.shards {
-		sh.mu.Lock()
-		sh.execute(sh.q.SetRules(rules[sh]), nil)
-		sh.mu.Unlock()
+	for _, gq := range rt.queues {
+		gq.mu.Lock()
+		gq.executeLocked(gq.q.SetRules(rules[gq]), nil)
+		gq.mu.Unlock()
 	}
 	rt.index.Store(ix)
 	rt.pruneLocked()
 	rt.subscribeLocked(ix)
 }
 
-// waitForUpdate waits for any route table update in progress.
-func (rt *router) waitForUpdate() {
+// awaitTableUpdate waits for any route table update in progress.
+func (rt *router) awaitTableUpdate() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 }
 
-func (rt *router) ensureShardLocked(k dispatch.Key) *shard {
-	sh := rt.shards[k]
-	if sh == nil {
-		sh = &shard{key: k, q: rt.newQueue(), router: rt}
-		sh.q.SetStatuses(dispatch.EndpointStatuses(rt.views[k.Service], k.Group, rt.zone))
-		sh.view.Store(rt.views[k.Service])
-		rt.shards[k] = sh
+func (rt *router) ensureQueueLocked(k dispatch.Key) *groupQueue {
+	gq := rt.queues[k]
+	if gq == nil {
+		gq = &groupQueue{key: k, q: rt.newQueue(), router: rt}
+		gq.q.SetStatuses(dispatch.EndpointStatuses(rt.views[k.Service], k.Group, rt.zone))
+		gq.view.Store(rt.views[k.Service])
+		rt.queues[k] = gq
 	}
-	return sh
+	return gq
 }
 
 // pruneLocked deletes the queues that have no route, requests or instances. A request that still
 // refers to a deleted queue is routed again.
 func (rt *router) pruneLocked() {
-	for k, sh := range rt.shards {
-		sh.mu.Lock()
-		if sh.q.Idle() {
-			delete(rt.shards, k)
+	for k, gq := range rt.queues {
+		gq.mu.Lock()
+		if gq.q.Idle() {
+			delete(rt.queues, k)
 		}
-		sh.mu.Unlock()
+		gq.mu.Unlock()
 	}
 }
 
-// waiting returns the number of queued requests by service.
-func (rt *router) waiting() map[string]int {
+func (rt *router) queuedRequestsByService() map[string]int {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	out := map[string]int{}
-	for k, sh := range rt.shards {
-		sh.mu.Lock()
-		if n := sh.q.Waiting(); n > 0 {
+	for k, gq := range rt.queues {
+		gq.mu.Lock()
+		if n := gq.q.Waiting(); n > 0 {
 			out[k.Service] += n
 		}
-		sh.mu.Unlock()
+		gq.mu.Unlock()
 	}
 	return out
 }
 
-// execute runs the queue's commands with sh.mu held, and wakes the requests that they assign, reject
-// or reroute. self, the caller's own request or nil, is not woken: decided is true instead.
-func (sh *shard) execute(cs []dispatch.Command, self *ticket) (decided bool) {
-	for i := range cs {
-		c := &cs[i]
+// executeLocked carries out the queue's commands, waking requests and notifying hosts. It reports
+// whether a command assigned, rejected or rerouted ownEntry, the caller's request, which may be nil.
+func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queueEntry) (decided bool) {
+	for i := range commands {
+		c := &commands[i]
 		switch c.Verb {
-		case dispatch.Grant, dispatch.Reject, dispatch.Displace:
-			t := c.Request.Owner.(*ticket)
+		case dispatch.Grant, dispatch.Reject, dispatch.Reroute:
+			t := c.Request.UserData.(*queueEntry)
 			t.decision, t.reason, t.inst, t.rules = c.Verb, c.Reason, c.Instance, c.Rules
-			if t == self {
-				decided = true
+			if t == ownEntry {
+				decided = true // the caller is not waiting on t.ready
 			} else {
 				t.ready <- struct{}{}
 			}
-		case dispatch.Demand:
-			sh.router.broadcastDemand(sh.key.Group, c.N)
+		case dispatch.ReportDemand:
+			gq.router.broadcastDemand(gq.key.Group, c.N)
 		case dispatch.Close: // done by removeInstance, outside the lock
 		default:
-			c.Instance.Owner.(*backend).host.send(c)
+			c.Instance.UserData.(*backend).host.send(c)
 		}
 	}
 	return decided
 }
 
 // enqueue submits a request, and returns false if it must wait. A retry ignores the queue limit.
-func (sh *shard) enqueue(t *ticket, now time.Duration, retry bool) bool {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
+func (gq *groupQueue) enqueue(t *queueEntry, now time.Duration, retry bool) bool {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
 	if retry {
-		return sh.execute(sh.q.Rejoin(&t.Request, now), t)
+		return gq.executeLocked(gq.q.Resubmit(&t.Request, now), t)
 	}
-	return sh.execute(sh.q.Arrive(&t.Request, now), t)
+	return gq.executeLocked(gq.q.Submit(&t.Request, now), t)
 }
 
-// leave removes a request from the queue. It returns false if the request was no longer waiting.
-func (sh *shard) leave(t *ticket) bool {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	waited, cs := sh.q.Leave(&t.Request)
-	sh.execute(cs, nil)
+// cancel removes a request from the queue. It returns false if the request was no longer waiting.
+func (gq *groupQueue) cancel(t *queueEntry) bool {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	waited, cs := gq.q.Cancel(&t.Request)
+	gq.executeLocked(cs, nil)
 	return waited
 }
 
 // expire rejects a request that is still queued after its deadline, and reports whether it did.
-func (sh *shard) expire(t *ticket, now time.Duration) bool {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	return sh.execute(sh.q.Expire(&t.Request, now), t)
+func (gq *groupQueue) expire(t *queueEntry, now time.Duration) bool {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	return gq.executeLocked(gq.q.Expire(&t.Request, now), t)
 }
 
-// release frees the capacity that a request held on this instance, once its attempt has finished.
-func (b *backend) release() {
-	b.shard.mu.Lock()
-	b.shard.execute(b.shard.q.Release(b.inst), nil)
-	b.shard.mu.Unlock()
+// releaseCredit frees the credit that a finished attempt held on this instance.
+func (b *backend) releaseCredit() {
+	b.queue.mu.Lock()
+	b.queue.executeLocked(b.queue.q.Release(b.inst), nil)
+	b.queue.mu.Unlock()
 }
 
-// releaseRefused is like release, but also suspends the instance because it refused the connection.
+// releaseRefused ends an attempt whose connection was refused, and suspends the instance.
 func (b *backend) releaseRefused() {
-	b.shard.mu.Lock()
-	b.shard.execute(b.shard.q.Refused(b.inst), nil)
-	b.shard.mu.Unlock()
+	b.queue.mu.Lock()
+	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
+	b.queue.mu.Unlock()
 	b.pool.closeIdle(0)
 }

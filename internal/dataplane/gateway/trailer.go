@@ -26,10 +26,10 @@ func allowedTrailer(key string) bool {
 
 // trailerNames returns the sorted names of the request trailers to forward. Undeclared ones appear
 // only after the body has been read.
-func (b *body) trailerNames() []string {
+func (b *requestBody) trailerNames() []string {
 	var keys []string
 	for _, k := range slices.Sorted(maps.Keys(b.trailer)) {
-		if allowedTrailer(k) && !b.hop[k] {
+		if allowedTrailer(k) && !b.hopByHop[k] {
 			keys = append(keys, k)
 		}
 	}
@@ -37,7 +37,7 @@ func (b *body) trailerNames() []string {
 }
 
 // initTrailers records the request's declared trailers.
-func (b *body) initTrailers(r *http.Request) {
-	b.trailer, b.hop = r.Trailer, connectionHeaders(r.Header["Connection"])
-	b.declared = strings.Join(b.trailerNames(), ", ")
+func (b *requestBody) initTrailers(r *http.Request) {
+	b.trailer, b.hopByHop = r.Trailer, connectionHeaders(r.Header["Connection"])
+	b.declaredTrailers = strings.Join(b.trailerNames(), ", ")
 }

@@ -43,16 +43,16 @@ func (x *exchange) validUpgrade(upgrade []string) bool {
 
 // switchProtocols forwards a 101 response and tunnels between the client and the instance. The
 // request counts against the instance's concurrency limit until both directions close.
-func (a *attempt) switchProtocols(h head) error {
-	x, c := a.x, a.c
+func (a *attempt) switchProtocols(h responseHead) error {
+	x, c := a.x, a.conn
 	if to := h.header["Upgrade"]; !x.validUpgrade(to) {
 		return fmt.Errorf("%w: switched to protocol %q, but the client requested %q", errMalformed, strings.Join(to, ", "), x.upgrade)
 	}
 	hj, ok := x.w.(http.Hijacker)
-	if !ok || !x.canceler.release() {
+	if !ok || !x.canceler.clearCloser() {
 		return errInstanceGone
 	}
-	x.stopWatching()
+	x.stopDisconnectDetection()
 	_, rw, err := hj.Hijack()
 	if err != nil {
 		return fmt.Errorf("cannot hijack client connection: %w", err)
@@ -62,16 +62,16 @@ func (a *attempt) switchProtocols(h head) error {
 		return nil // the client disconnected
 	}
 	defer client.Close()
-	if !x.g.upgrades.add(client) {
+	if !x.g.tunnels.add(client) {
 		return nil
 	}
-	defer x.g.upgrades.remove(client)
+	defer x.g.tunnels.remove(client)
 	// Tunnels have no deadlines.
 	instance, err := c.tcp.unwrap()
 	if err != nil {
 		return nil
 	}
-	x.forwarded, x.status = true, h.status
+	x.sentHeader, x.status = true, h.status
 	to := http.Header{}
 	x.copyHeader(to, h.header)
 	a.addGatewayHeaders(to)
@@ -94,13 +94,13 @@ func (a *attempt) switchProtocols(h head) error {
 			return nil
 		}
 	}
-	x.g.splice(client, instance, c)
+	x.g.runTunnel(client, instance, c)
 	return nil
 }
 
-// splice copies between client and instance until both directions have closed, or until upgradeLinger
-// after the first one closes. c is the pooled connection that wraps instance.
-func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
+// runTunnel copies data both ways between client and instance. Once one direction closes, the other
+// has halfCloseTimeout to finish. c is the pooled connection that wraps instance.
+func (g *Gateway) runTunnel(client, instance *net.TCPConn, c *upstreamConn) {
 	c.pool.tunnels.Add(1)
 	defer func() {
 		c.pool.reads.Add(1) // tunnel reads are not counted, so assume activity
@@ -120,15 +120,15 @@ func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
 	case <-done:
 		client.Close()
 		c.Close()
-	case <-time.After(upgradeLinger):
+	case <-time.After(halfCloseTimeout):
 		client.Close()
 		c.Close()
 		<-done
 	}
 }
 
-// upgrades tracks hijacked client connections, which http.Server does not close at shutdown.
-type upgrades struct {
+// tunnelSet tracks hijacked client connections, which http.Server does not close at shutdown.
+type tunnelSet struct {
 	mu      sync.Mutex
 	open    map[net.Conn]struct{}
 	stopped bool
@@ -136,7 +136,7 @@ type upgrades struct {
 }
 
 // add tracks c. It returns false after shutdown has started.
-func (u *upgrades) add(c net.Conn) bool {
+func (u *tunnelSet) add(c net.Conn) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.stopped {
@@ -149,7 +149,7 @@ func (u *upgrades) add(c net.Conn) bool {
 	return true
 }
 
-func (u *upgrades) remove(c net.Conn) {
+func (u *tunnelSet) remove(c net.Conn) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	delete(u.open, c)
@@ -159,7 +159,7 @@ func (u *upgrades) remove(c net.Conn) {
 }
 
 // shutdown waits for the connections to close, and closes those that remain when ctx is done.
-func (u *upgrades) shutdown(ctx context.Context) {
+func (u *tunnelSet) shutdown(ctx context.Context) {
 	u.mu.Lock()
 	u.stopped, u.empty = true, make(chan struct{})
 	n := len(u.open)

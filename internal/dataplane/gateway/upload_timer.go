@@ -11,8 +11,7 @@ type uploadTimer struct {
 	waited   time.Duration
 }
 
-// next returns the timeout for the next read.
-func (p *uploadTimer) next() time.Duration {
+func (p *uploadTimer) nextReadTimeout() time.Duration {
 	return min(p.timeout, p.timeout+timeAtMinRate(p.received)-p.waited)
 }
 

@@ -25,7 +25,7 @@ func TestUploadTimer_EnforcesMinimumRate(t *testing.T) {
 		for _, r := range c.reads {
 			p.record(r.n, r.elapsed)
 		}
-		if got := p.next(); got != c.want {
+		if got := p.nextReadTimeout(); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
 	}

@@ -15,7 +15,7 @@ var errHeadTooLarge = errors.New("response headers are too large")
 // upstreamConn is a connection to an instance. It carries one request at a time.
 type upstreamConn struct {
 	tcp  *deadlineConn
-	pool *pool
+	pool *connPool
 	raw  syscall.RawConn
 	br   *bufio.Reader
 	bw   *bufio.Writer
@@ -29,13 +29,13 @@ type upstreamConn struct {
 	readErr   error
 	idleSince time.Time
 	closed    atomic.Bool
-	// peek does a non-blocking read and sets dead.
-	peek func(fd uintptr) bool
-	dead bool
-	one  [1]byte
+	// checkDead does a non-blocking read, and sets dead if it finds data, EOF or an error.
+	checkDead func(fd uintptr) bool
+	dead      bool
+	scratch   [1]byte
 }
 
-func newUpstreamConn(tcp *net.TCPConn, p *pool) (*upstreamConn, error) {
+func newUpstreamConn(tcp *net.TCPConn, p *connPool) (*upstreamConn, error) {
 	raw, err := tcp.SyscallConn()
 	if err != nil {
 		return nil, err
@@ -44,8 +44,8 @@ func newUpstreamConn(tcp *net.TCPConn, p *pool) (*upstreamConn, error) {
 	c.br = bufio.NewReaderSize(c, 4<<10)
 	c.bw = bufio.NewWriterSize(c, 4<<10)
 	c.text.R = c.br
-	c.peek = func(fd uintptr) bool {
-		_, err := syscall.Read(int(fd), c.one[:])
+	c.checkDead = func(fd uintptr) bool {
+		_, err := syscall.Read(int(fd), c.scratch[:])
 		c.dead = err != syscall.EAGAIN
 		return true
 	}
@@ -58,10 +58,10 @@ func (c *upstreamConn) alive() bool {
 	if c.closed.Load() || c.br.Buffered() > 0 || time.Since(c.idleSince) > upstreamIdleTimeout {
 		return false
 	}
-	err := c.raw.Read(c.peek)
+	err := c.raw.Read(c.checkDead)
 	if isTimeout(err) { // deadline left over from an earlier request
-		if err = c.tcp.in.force(time.Time{}); err == nil {
-			err = c.raw.Read(c.peek)
+		if err = c.tcp.readDeadline.setOnSocket(time.Time{}); err == nil {
+			err = c.raw.Read(c.checkDead)
 		}
 	}
 	return err == nil && !c.dead

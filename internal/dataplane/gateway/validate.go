@@ -12,14 +12,14 @@ import (
 // ValidateRoute returns an error if the gateway cannot serve r. The route client rejects invalid
 // routes individually and applies the rest.
 func ValidateRoute(r routetable.Route) error {
-	if err := checkLabel(r.Service); err != nil {
+	if err := validateDNSLabel(r.Service); err != nil {
 		return fmt.Errorf("service name: %w", err)
 	}
 	if r.Deleted {
 		return nil
 	}
 	for i, h := range r.Hosts {
-		if err := checkHost(h); err != nil {
+		if err := validateHostname(h); err != nil {
 			return err
 		}
 		if slices.Contains(r.Hosts[:i], h) {
@@ -34,9 +34,9 @@ func ValidateRoute(r routetable.Route) error {
 
 func validateSplits(splits []routetable.Split) error {
 	total, tags := 0, map[string]bool{}
-	groups := map[string]routetable.Split{} // first split of each group
+	groups := map[string]routetable.Split{} // latest split of each request group
 	for _, s := range splits {
-		switch first, shared := groups[s.Group]; {
+		switch previous, shared := groups[s.Group]; {
 		case s.Group == "":
 			return fmt.Errorf("the split for revision %q has no request group", s.Revision)
 		case s.Percent < 0 || s.Percent > 100:
@@ -45,13 +45,13 @@ func validateSplits(splits []routetable.Split) error {
 			return fmt.Errorf("request group %q has no allowed revisions", s.Group)
 		case slices.Contains(s.Allowed, ""):
 			return fmt.Errorf("request group %q has an empty name in its allowed revisions", s.Group)
-		case shared && !(slices.Equal(first.Allowed, s.Allowed) && slices.Equal(first.RevisionUIDs, s.RevisionUIDs)):
+		case shared && !(slices.Equal(previous.Allowed, s.Allowed) && slices.Equal(previous.RevisionUIDs, s.RevisionUIDs)):
 			return fmt.Errorf("group %q is shared by splits that allow different revisions", s.Group)
 		case tags[s.Tag] && s.Tag != "":
 			return fmt.Errorf("duplicate tag %q", s.Tag)
 		}
 		if s.Tag != "" {
-			if err := checkLabel(s.Tag); err != nil {
+			if err := validateDNSLabel(s.Tag); err != nil {
 				return fmt.Errorf("tag: %w", err)
 			}
 			if strings.Contains(s.Tag, tagSeparator) {

@@ -9,24 +9,24 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// applyView updates a service's instance health and weights from endpoint list v. Once it returns, no
-// request is dispatched using an older list.
+// applyView updates a service's instance health and weights. Once it returns, no request is
+// dispatched using an older view.
 func (rt *router) applyView(v *view.Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.views[v.Name] = v
-	for k, sh := range rt.shards {
+	for k, gq := range rt.queues {
 		if k.Service == v.Name {
-			sh.view.Store(v)
-			sh.mu.Lock()
-			sh.execute(sh.q.SetStatuses(dispatch.EndpointStatuses(v, k.Group, rt.zone)), nil)
-			sh.mu.Unlock()
+			gq.view.Store(v)
+			gq.mu.Lock()
+			gq.executeLocked(gq.q.SetStatuses(dispatch.EndpointStatuses(v, k.Group, rt.zone)), nil)
+			gq.mu.Unlock()
 		}
 	}
 }
 
-// subscribeLocked subscribes to the endpoints of ix's live services, and drops all others.
-func (rt *router) subscribeLocked(ix *index) {
+// subscribeLocked subscribes to the views of the live services in ix, and drops all other views.
+func (rt *router) subscribeLocked(ix *routeIndex) {
 	if rt.viewSource == nil {
 		return
 	}
@@ -52,12 +52,12 @@ func (rt *router) subscribeLocked(ix *index) {
 // failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
 func (rt *router) failOpen(now time.Duration) {
 	rt.mu.Lock()
-	shards := slices.Collect(maps.Values(rt.shards))
+	queues := slices.Collect(maps.Values(rt.queues))
 	rt.mu.Unlock()
-	for _, sh := range shards {
-		sh.mu.Lock()
-		sh.execute(sh.q.FailOpen(now), nil)
-		sh.mu.Unlock()
+	for _, gq := range queues {
+		gq.mu.Lock()
+		gq.executeLocked(gq.q.FailOpen(now), nil)
+		gq.mu.Unlock()
 	}
 }
 

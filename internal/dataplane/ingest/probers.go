@@ -22,8 +22,7 @@ const (
 
 // ProbeConfig connects the server to the probe scheduler.
 type ProbeConfig struct {
-	// Admit checks a connecting prober, whose hello carries the highest epoch (leader term) that it has
-	// seen. An error is returned to the prober.
+	// Admit checks whether a prober may connect. An error is returned to the prober.
 	Admit func(ctx context.Context, hello *pb.ProberHello) error
 	// Open starts the session of an admitted prober.
 	Open func(hello *pb.ProberHello) (Prober, error)
@@ -68,8 +67,8 @@ func (s *probeServer) Probe(st probeStream) error {
 	}
 	defer p.Close()
 	received, activity := make(chan error, 1), make(chan struct{}, 1)
-	go func() { received <- receive(st, p, activity) }() // exits once this handler returns
-	return send(st, p, received, activity)
+	go func() { received <- receiveFromProber(st, p, activity) }() // exits once this handler returns
+	return sendToProber(st, p, received, activity)
 }
 
 // readHello reads the first message and checks its name against the peer's identity.
@@ -92,9 +91,9 @@ func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 	return hello, nil
 }
 
-// send streams updates and heartbeats to a prober. It returns when p's session closes, when the
-// receiving goroutine sends its result on received, or after proberTimeout with no activity.
-func send(st probeStream, p Prober, received <-chan error, activity <-chan struct{}) error {
+// sendToProber streams updates and heartbeats until the session closes or recvErr fires. It fails if
+// the activity channel is not signaled for proberTimeout.
+func sendToProber(st probeStream, p Prober, recvErr <-chan error, activity <-chan struct{}) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	timeout := time.NewTimer(proberTimeout)
@@ -110,7 +109,7 @@ func send(st probeStream, p Prober, received <-chan error, activity <-chan struc
 			timeout.Reset(proberTimeout)
 		case <-timeout.C:
 			return status.Errorf(codes.Unavailable, "no heartbeat from the prober for %s", proberTimeout)
-		case err := <-received:
+		case err := <-recvErr:
 			return err
 		case <-p.Done():
 			return status.Error(codes.Unavailable, "probe stream closed: this replica lost leadership or the prober reconnected")
@@ -123,8 +122,8 @@ func send(st probeStream, p Prober, received <-chan error, activity <-chan struc
 	}
 }
 
-// receive passes the prober's results and heartbeats to p, and signals activity for each message.
-func receive(st probeStream, p Prober, activity chan<- struct{}) error {
+// receiveFromProber passes results and heartbeats to p, and signals activity for each message.
+func receiveFromProber(st probeStream, p Prober, activity chan<- struct{}) error {
 	for {
 		m, err := st.Recv()
 		if errors.Is(err, io.EOF) {
@@ -136,7 +135,7 @@ func receive(st probeStream, p Prober, activity chan<- struct{}) error {
 		switch {
 		case m.GetBatch() != nil:
 			if !p.Receive(m.GetBatch()) {
-				return status.Error(codes.Unavailable, "this replica no longer accepts probe results")
+				return status.Error(codes.Unavailable, "this control-plane replica no longer accepts probe results")
 			}
 		case m.GetHeartbeat() != nil:
 			p.Heartbeat()

@@ -19,11 +19,11 @@ import (
 type Config struct {
 	// PeerName returns the authenticated name of a stream's peer.
 	PeerName func(ctx context.Context) (string, error)
-	// Reporter returns the batch handler for a new client stream. The handler is called serially and
-	// returns false if this server is not accepting reports.
-	Reporter func(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error)
-	// Merged is like Reporter, for relays. If nil, relay reports are rejected.
-	Merged func(ctx context.Context) (func(*pb.ReportMergedRequest) bool, error)
+	// NewClientHandler returns the handler for one client's stream of outcome reports. The handler is
+	// called serially and returns false if this server is not accepting reports.
+	NewClientHandler func(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error)
+	// NewRelayHandler is like NewClientHandler, for relays. If nil, relay reports are rejected.
+	NewRelayHandler func(ctx context.Context) (func(*pb.ReportMergedRequest) bool, error)
 	// Probing configures ProbeService. The zero value disables it.
 	Probing ProbeConfig
 }
@@ -45,22 +45,22 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	}
 }
 
-// ReportOutcomes receives a client's batches. It returns Unavailable if this server stops accepting
-// them, so that the client reconnects to the leader.
+// ReportOutcomes receives a client's batches of request outcomes. It returns Unavailable if this
+// server stops accepting them, so that the client reconnects to the leader.
 func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) error {
-	handle, err := s.cfg.Reporter(stream.Context())
+	handle, err := s.cfg.NewClientHandler(stream.Context())
 	if err != nil {
 		return status.Error(codes.Unauthenticated, err.Error())
 	}
 	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportOutcomesResponse{}) })
 }
 
-// ReportMerged is like ReportOutcomes, for a relay's merged batches.
+// ReportMerged is like ReportOutcomes, for outcomes that a relay has merged from its clients.
 func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) error {
-	if s.cfg.Merged == nil {
+	if s.cfg.NewRelayHandler == nil {
 		return status.Error(codes.Unimplemented, "this server does not accept reports from relays")
 	}
-	handle, err := s.cfg.Merged(stream.Context())
+	handle, err := s.cfg.NewRelayHandler(stream.Context())
 	if err != nil {
 		return status.Error(codes.Unauthenticated, err.Error())
 	}

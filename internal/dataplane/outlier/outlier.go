@@ -28,8 +28,8 @@ func (c Counts) FailureRate() float64 {
 }
 
 const (
-	// minSample is the number of results below which counts decay slowly.
-	minSample = 32
+	// slowDecayThreshold is the request total below which [Counts.Decayed] uses its longer half-life.
+	slowDecayThreshold = 32
 	// minLogLikelihoodRatio is the threshold for deciding that two failure rates differ. Chance alone
 	// reaches it in fewer than one of a million comparisons.
 	minLogLikelihoodRatio = 14
@@ -39,37 +39,40 @@ const (
 // so that a quiet client still has a baseline.
 func (c Counts) Decayed() Counts {
 	factor := 0.9
-	if c.Total() < minSample {
+	if c.Total() < slowDecayThreshold {
 		factor = 0.99
 	}
 	return Counts{c.OK * factor, c.Failed * factor}
 }
 
-// WorseThan reports whether an instance fails more than twice as often as peers, and not by chance.
-// Chance is ruled out if c or streak (its consecutive failures) is statistically significant, if no
-// peer failed recently, or if it was ejected before (ejections > 0) and has not succeeded since.
-func (c Counts) WorseThan(peers Counts, streak, ejections int) bool {
-	relapsed := ejections > 0 && c.OK == 0
+// WorseThan reports whether the instance with counts c fails more than twice as often as its peers.
+// It returns false if the difference could be chance, given the counts and the instance's history.
+func (c Counts) WorseThan(peers Counts, consecutiveFailures, earlierEjections int) bool {
+	// No significance test is needed if the instance has not succeeded since an earlier ejection,
+	// or if no peer has failed recently.
+	relapsed := earlierEjections > 0 && c.OK == 0
 	return c.FailureRate() > 2*peers.FailureRate() &&
-		(relapsed || peers.Failed < 0.25 || exceeds(c, peers) || exceeds(Counts{Failed: float64(streak)}, peers))
+		(relapsed || peers.Failed < 0.25 || failsSignificantlyMore(c, peers) || failsSignificantlyMore(Counts{Failed: float64(consecutiveFailures)}, peers))
 }
 
 // EjectionTime returns how long to avoid an instance: base, doubled for each earlier ejection, up to
 // limit.
-func EjectionTime(earlier int, base, limit time.Duration) time.Duration {
-	for ; earlier > 0 && base < limit; earlier-- {
+func EjectionTime(earlierEjections int, base, limit time.Duration) time.Duration {
+	for ; earlierEjections > 0 && base < limit; earlierEjections-- {
 		base *= 2
 	}
 	return min(base, limit)
 }
 
-// exceeds is a one-sided likelihood-ratio test that a has a higher failure rate than b.
-func exceeds(a, b Counts) bool {
-	both := a.Plus(b)
-	return a.Failed*b.OK > b.Failed*a.OK &&
-		a.logLikelihood()+b.logLikelihood()-both.logLikelihood() >= minLogLikelihoodRatio
+// failsSignificantlyMore reports whether c has a higher failure rate than baseline, by a one-sided
+// likelihood-ratio test.
+func failsSignificantlyMore(c, baseline Counts) bool {
+	both := c.Plus(baseline)
+	return c.Failed*baseline.OK > baseline.Failed*c.OK &&
+		c.logLikelihood()+baseline.logLikelihood()-both.logLikelihood() >= minLogLikelihoodRatio
 }
 
+// logLikelihood returns the log-likelihood of c if requests fail independently at c.FailureRate().
 func (c Counts) logLikelihood() float64 {
 	if c.OK <= 0 || c.Failed <= 0 {
 		return 0

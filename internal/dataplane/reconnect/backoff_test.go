@@ -23,7 +23,7 @@ func TestReconnect_RetriesAtLeastOnceASecond(t *testing.T) {
 			Addresses:    func() []string { return []string{"control"} },
 			Jitter:       func() float64 { return 1 },
 			OnDisconnect: func(context.Context, string, error) {},
-			Session: func(context.Context, string) (bool, error) {
+			RunStream: func(context.Context, string) (bool, error) {
 				last, longest = time.Now(), max(longest, time.Since(last))
 				return false, errors.New("connection refused")
 			},

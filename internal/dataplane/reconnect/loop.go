@@ -1,5 +1,5 @@
-// Package reconnect is the connection loop of the view and route clients. Unlike a plain backoff,
-// it follows redirects and the retry times that a server's admission control assigns.
+// Package reconnect is the connection loop of the view and route clients. Unlike a plain backoff, it
+// follows a server's redirects and requested retry delays.
 package reconnect
 
 import (
@@ -23,7 +23,7 @@ const (
 	StableAfter = 5 * time.Second
 )
 
-// ErrStop is returned by a session to stop Run after the client has deregistered.
+// ErrStop is returned by Loop.RunStream to end the loop after the client has deregistered.
 var ErrStop = errors.New("client deregistered")
 
 // Rejection is the error for a stream that the server rejected or redirected.
@@ -41,13 +41,14 @@ type Loop struct {
 	Addresses  func() []string
 	Jitter     func() float64 // returns a number in [0,1)
 	MaxBackoff time.Duration  // zero means backoffCap
-	// Spread, if set, returns the minimum range of the random delay before reconnecting.
-	Spread func() time.Duration
-	// Session runs one stream and reports whether it applied any update. ErrStop stops the loop.
-	Session      func(ctx context.Context, address string) (applied bool, err error)
+	// JitterWindow, if set, returns the minimum period over which clients spread their reconnections.
+	JitterWindow func() time.Duration
+	// RunStream runs one stream and reports whether it applied any update. ErrStop stops the loop.
+	RunStream    func(ctx context.Context, address string) (applied bool, err error)
 	OnDisconnect func(ctx context.Context, address string, err error)
 }
 
+// Run opens one stream after another, with backoff, until ctx is done or a stream returns ErrStop.
 func (l Loop) Run(ctx context.Context) {
 	attempt := 0
 	hint := ""
@@ -58,7 +59,7 @@ func (l Loop) Run(ctx context.Context) {
 			address, hint = hint, ""
 		}
 		start := time.Now()
-		applied, err := l.Session(ctx, address)
+		applied, err := l.RunStream(ctx, address)
 		if errors.Is(err, ErrStop) {
 			return
 		}
@@ -84,16 +85,13 @@ func (l Loop) Run(ctx context.Context) {
 	}
 }
 
-// backoff returns the wait before reconnecting: minDelay plus random jitter. After an unexpected
-// disconnection many clients reconnect together, so the jitter spans at least Spread. If the server
-// redirected the client or chose its delay, Spread is ignored and the jitter spans at least a tenth
-// of minDelay, to separate clients that were given the same delay.
+// backoff returns the wait before reconnecting: minDelay plus random jitter that grows with attempt.
 func (l Loop) backoff(attempt int, minDelay time.Duration, redirected bool) time.Duration {
 	limit := min(cmp.Or(l.MaxBackoff, backoffCap), backoffBase<<min(attempt, 10))
 	if minDelay > 0 || redirected {
-		limit = max(min(limit, backoffCap), minDelay/10)
-	} else if l.Spread != nil {
-		limit = max(limit, l.Spread())
+		limit = max(min(limit, backoffCap), minDelay/10) // separate clients given the same delay
+	} else if l.JitterWindow != nil {
+		limit = max(limit, l.JitterWindow()) // after a failure, many clients reconnect together
 	}
 	return minDelay + time.Duration(l.Jitter()*float64(limit))
 }

@@ -32,7 +32,7 @@ func (c *clientHeap) Pop() any {
 // client.
 func simulateReconnect(n int, spread, up time.Duration, ask func(now time.Duration) (bool, time.Duration)) (in []time.Duration, rejected int) {
 	r := rand.New(rand.NewPCG(7, uint64(n)))
-	l := Loop{Jitter: r.Float64, Spread: func() time.Duration { return spread }}
+	l := Loop{Jitter: r.Float64, JitterWindow: func() time.Duration { return spread }}
 	c := make(clientHeap, n)
 	for i := range c {
 		c[i] = client{at: l.backoff(0, 0, false)}
@@ -74,7 +74,7 @@ func maxInWindow(at []time.Duration, span time.Duration) (n int) {
 
 func TestStorm_AdmitsFivePercentPerWindow(t *testing.T) {
 	const n = 60_000
-	g := admission.New(admission.Floor(0).Share(n, 1)) // the population was persisted
+	g := admission.New(admission.MinLimit(0).ServerLimit(n, 1)) // the population was persisted
 	in, rejected := simulateReconnect(n, admission.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, admission.LowPriority) })
 	last, expected := in[n-1], admission.Window*n/time.Duration(g.Limit())
 	t.Logf("finished after %s (ideal %s), at most %d rejections", last, expected, rejected)
@@ -87,7 +87,7 @@ func TestStorm_AdmitsFivePercentPerWindow(t *testing.T) {
 }
 
 func TestStorm_SmallClusterReconnectsImmediately(t *testing.T) {
-	g := admission.New(admission.Floor(0).Share(3, 1))
+	g := admission.New(admission.MinLimit(0).ServerLimit(3, 1))
 	in, _ := simulateReconnect(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, admission.LowPriority) })
 	if in[2] > backoffBase {
 		t.Errorf("the last client reconnected after %s", in[2])

@@ -23,20 +23,20 @@ import (
 type aggregator struct {
 	log *slog.Logger
 
-	mu           sync.Mutex
-	merger       *outcome.Merger
-	services     map[string]string        // service names keyed by instance ID
-	views        map[string]*view.Service // the views from which services was built
-	reportBytes  uint64                   // size of the reports since the last flush
-	trafficBytes uint64                   // bytes of traffic that those reports cover
-	dropped      uint64                   // rows that failed to send or exceeded the batch limit
-	forbidden    uint64                   // rows denied by the caller policy
+	mu                sync.Mutex
+	merger            *outcome.Merger
+	serviceByInstance map[string]string
+	views             map[string]*view.Service // keyed by service
+	reportBytes       uint64                   // size of the reports since the last flush
+	trafficBytes      uint64                   // bytes of traffic that those reports cover
+	dropped           uint64                   // outcome summaries that failed to send or did not fit a batch
+	forbidden         uint64                   // outcome summaries from clients not allowed to call the service
 }
 
 func newAggregator(log *slog.Logger) *aggregator {
-	f := &aggregator{log: log, services: map[string]string{}, views: map[string]*view.Service{}}
+	f := &aggregator{log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{}}
 	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
-		s, ok := f.services[instance]
+		s, ok := f.serviceByInstance[instance]
 		return s, ok
 	})
 	return f
@@ -49,14 +49,14 @@ func (a *aggregator) indexView(v *view.Service) {
 	old := a.views[v.Name]
 	a.views[v.Name] = v
 	for _, e := range v.Endpoints {
-		a.services[e.ID] = v.Name
+		a.serviceByInstance[e.ID] = v.Name
 	}
 	if old == nil {
 		return
 	}
 	for _, e := range old.Endpoints {
 		if _, still := v.Endpoint(e.ID); !still {
-			delete(a.services, e.ID)
+			delete(a.serviceByInstance, e.ID)
 		}
 	}
 }
@@ -66,28 +66,28 @@ func (a *aggregator) forgetService(service string) {
 	defer a.mu.Unlock()
 	if v := a.views[service]; v != nil {
 		for _, e := range v.Endpoints {
-			delete(a.services, e.ID)
+			delete(a.serviceByInstance, e.ID)
 		}
 		delete(a.views, service)
 	}
 }
 
-// reporter returns a handler that merges one client's request outcomes and attributes them to
-// identity, skipping services that caller may not call. The handler always returns true (accepted).
-func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
-	t := outcome.NewStream(identity)
+// newReportHandler returns a handler that merges one client's outcomes under reporterID. The handler
+// skips services that the client is not allowed to call. It always returns true (accepted).
+func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+	t := outcome.NewStream(reporterID)
 	return func(m *pb.ReportOutcomesRequest) bool {
 		allowed := make([]*pb.InstanceOutcomes, 0, len(m.GetRows()))
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		for _, o := range m.GetRows() {
-			if v := a.views[a.services[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
+			if v := a.views[a.serviceByInstance[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
 				a.forbidden++
 				continue
 			}
 			allowed = append(allowed, o)
 		}
-		seen, calls := ingest.DecodeRows(allowed)
+		seen, calls := ingest.DecodeOutcomes(allowed)
 		a.reportBytes += uint64(proto.Size(m))
 		a.trafficBytes += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
@@ -100,10 +100,10 @@ func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.Rep
 func (a *aggregator) flush() *pb.ReportMergedRequest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	batch := a.merger.Seal()
-	if excess := len(batch.Rows) - outcome.MaxMergedRows; excess > 0 {
+	batch := a.merger.Flush()
+	if excess := len(batch.Instances) - outcome.MaxMergedRows; excess > 0 {
 		a.dropped += uint64(excess)
-		batch.Rows = batch.Rows[:outcome.MaxMergedRows]
+		batch.Instances = batch.Instances[:outcome.MaxMergedRows]
 	}
 	m := ingest.EncodeMerged(batch)
 	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
@@ -116,8 +116,8 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 
 const flushInterval = time.Second
 
-// send forwards the merged request outcomes to the control plane every second until ctx is done.
-func (a *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
+// sendLoop forwards the merged request outcomes to the control plane every second until ctx is done.
+func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface) {
 	a.flush() // discard outcomes collected while disconnected
 	var stream pb.EvidenceService_ReportMergedClient
 	closeStream := func() {}

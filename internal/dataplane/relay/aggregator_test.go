@@ -45,13 +45,13 @@ func TestAggregator_LogsRejectionAndClosesStreams(t *testing.T) {
 		var logged bytes.Buffer
 		f := newAggregator(slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug})))
 		f.indexView(&view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}})
-		take := f.reporter("caller/c", authz.Caller{Role: "caller", Name: "c"})
+		take := f.newReportHandler("caller/c", authz.Caller{Role: "caller", Name: "c"})
 		ctx, cancel := context.WithCancel(t.Context())
 		conn := &rejectingConn{}
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			f.send(ctx, conn)
+			f.sendLoop(ctx, conn)
 		}()
 		for n := range uint64(5) {
 			time.Sleep(flushInterval / 2)

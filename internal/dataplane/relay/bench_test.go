@@ -81,11 +81,11 @@ func BenchmarkMemory(b *testing.B) {
 	for b.Loop() {
 		own := measureMemory(b, n, func(g *grpc.Server) { pb.RegisterSubscriptionServiceServer(g, baselineServer{}) }, func() bool { return true })
 		s := viewstream.New(viewstream.Config{Peer: peerFromMetadata, Unlimited: true})
-		s.Views.Begin(first)
+		s.Views.BeginTerm(first)
 		for i := range 450 {
 			s.Views.Publish(newView(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
 		}
-		all := measureMemory(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.ServiceSubscribers("s000")) > 0 })
+		all := measureMemory(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.SubscriberCount() == n && len(s.Inspector.ServiceSubscribers("s000")) > 0 })
 		b.ReportMetric((all-own)/n, "B/subscriber")
 		b.ReportMetric(own/n, "B/transport")
 	}

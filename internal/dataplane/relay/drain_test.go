@@ -96,9 +96,9 @@ func testReplacement(t *testing.T) {
 	eventually(t, "all callers are at relays", func() bool {
 		at := 0
 		for _, r := range all {
-			at += r.Server().Connected()
+			at += r.Server().SubscriberCount()
 		}
-		return at == n && c.Connected() == 0
+		return at == n && c.SubscriberCount() == 0
 	})
 	time.Sleep(admission.Window) // empty the admission window
 	ctx, cancel := context.WithCancel(context.Background())
@@ -122,7 +122,7 @@ func testReplacement(t *testing.T) {
 	for i, r := range all {
 		startTime := time.Now()
 		draining, stop := context.WithTimeout(context.Background(), waitTimeout)
-		leave := r.Server().Connected()
+		leave := r.Server().SubscriberCount()
 		r.Drain(draining)
 		stop()
 		took := time.Since(startTime)

@@ -45,7 +45,7 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 	next.Endpoints = slices.Clone(v.Endpoints)
 	next.Endpoints[0].Unrecognized += "\xa8\x06\x01" // field 101
 	next.Unrecognized += "\xa8\x06\x01"
-	viewdiff.Seal(&next, v)
+	viewdiff.StoreDigest(&next, v)
 	v, want = &next, wire.ChangeProto(viewdiff.NewChange(nil, &next), first)
 	c.Views.Publish(v, viewdiff.Adds)
 	check("change to unrecognized fields only", clientDir, r.address)

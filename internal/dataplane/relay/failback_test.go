@@ -38,13 +38,13 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 
 		c.stop()
 		time.Sleep(time.Minute)
-		if n := r.Server().Connected(); n != 1 {
+		if n := r.Server().SubscriberCount(); n != 1 {
 			t.Fatalf("the relay has %d subscribers during the outage, want 1", n)
 		}
 		c = network.startControlPlane(t, "control", second)
 		leader.Store(c.address)
 		time.Sleep(15 * time.Second)
-		if atControl, atRelay := c.Connected(), r.Server().Connected(); atControl != 1 || atRelay != 0 {
+		if atControl, atRelay := c.SubscriberCount(), r.Server().SubscriberCount(); atControl != 1 || atRelay != 0 {
 			t.Errorf("the control plane has %d subscribers and the relay %d, want 1 and 0", atControl, atRelay)
 		}
 	})

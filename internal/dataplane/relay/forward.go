@@ -34,10 +34,10 @@ type reportedState struct {
 	deferredUntil time.Time // when rate-limited subscribers should have retried
 }
 
-// OnWelcome starts serving subscribers once the control plane has announced its leader term e.
+// OnWelcome starts serving subscribers with the epoch and region that the control plane announced.
 func (r *Relay) OnWelcome(e view.Epoch, region string) {
 	r.server.SetRegion(region)
-	r.server.Views.Begin(e)
+	r.server.Views.BeginTerm(e)
 }
 
 // OnView publishes a received view to subscribers.
@@ -57,8 +57,8 @@ func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
 		r.updateAdmission(m.Welcome.GetAdmission())
 	case *pb.SubscribeResponse_RosterRequest:
 		r.mu.Lock()
-		if len(r.rosters) < maxPendingRosters {
-			r.rosters = append(r.rosters, m.RosterRequest)
+		if len(r.rosterRequests) < maxPendingRosters {
+			r.rosterRequests = append(r.rosterRequests, m.RosterRequest)
 		}
 		r.mu.Unlock()
 		notify.Signal(r.sendReady)
@@ -72,7 +72,7 @@ func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
 	if p.GetShare() == 0 {
 		return
 	}
-	d := viewstream.AdmissionParams{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare()), Floor: admission.Floor(p.GetFloor())}
+	d := viewstream.AdmissionParams{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare()), Floor: admission.MinLimit(p.GetFloor())}
 	if d.Equal(r.server.Admission.Params()) {
 		return
 	}
@@ -82,28 +82,29 @@ func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
 
 // OnConnect forwards subscribers' outcome reports to the control plane.
 func (r *Relay) OnConnect(ctx context.Context, conn grpc.ClientConnInterface) {
-	r.outcomes.send(ctx, conn)
+	r.outcomes.sendLoop(ctx, conn)
 }
 
 // Ready returns a channel signaled when [Relay.Next] may have a message for the control plane.
 func (r *Relay) Ready() <-chan struct{} { return r.sendReady }
 
-// Next returns the next message for the control plane, or nil. first is true on a new stream.
-func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
+// Next returns the next message for the control plane, or nil. If newStream is set, the relay starts
+// reporting its full state again.
+func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 	defer func() {
 		if m != nil {
 			notify.Signal(r.sendReady) // there may be more
 		}
 	}()
-	request, draining := r.takeRoster(first)
-	if first {
-		r.reported, r.lastTally = reportedState{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
+	request, draining := r.takeRosterRequest(newStream)
+	if newStream {
+		r.reported, r.lastReportAt = reportedState{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
 		r.server.Acks.ResetReports()
 	}
 	if request != nil {
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Inspector.Roster(request)}}
 	}
-	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.Connected())}
+	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.SubscriberCount())}
 	if draining {
 		now.Address = ""
 	}
@@ -111,32 +112,32 @@ func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 		r.reported.relay = now
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: now}}
 	}
-	return r.tally()
+	return r.nextTally()
 }
 
-// takeRoster dequeues the leader's next request for a subscriber list, if any, and reports whether
-// the relay is draining. first marks a new stream, and discards earlier requests.
-func (r *Relay) takeRoster(first bool) (request *pb.RosterRequest, draining bool) {
+// takeRosterRequest dequeues the leader's next request for a subscriber list, or nil. It also reports
+// whether the relay is draining. If newStream is set, it discards the queued requests.
+func (r *Relay) takeRosterRequest(newStream bool) (request *pb.RosterRequest, draining bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if first {
-		r.rosters = nil
+	if newStream {
+		r.rosterRequests = nil
 	}
-	if len(r.rosters) > 0 {
-		request, r.rosters = r.rosters[0], r.rosters[1:]
+	if len(r.rosterRequests) > 0 {
+		request, r.rosterRequests = r.rosterRequests[0], r.rosterRequests[1:]
 	}
 	return request, r.draining
 }
 
-// tally returns a report of the changes in subscribers and their acknowledged versions, or nil.
-func (r *Relay) tally() *pb.SubscribeRequest {
+// nextTally returns a report of changes in subscribers and their acknowledged versions, or nil.
+func (r *Relay) nextTally() *pb.SubscribeRequest {
 	now := r.cfg.Clock()
-	if now.Sub(r.lastTally) < tickInterval {
+	if now.Sub(r.lastReportAt) < reportInterval {
 		return nil
 	}
-	r.lastTally = now
+	r.lastReportAt = now
 	m := &pb.RelayTally{}
-	for _, t := range r.server.Inspector.Tallies() {
+	for _, t := range r.server.Inspector.TakeTallies() {
 		before := cmp.Or(r.reported.tallies[t.GetService()], &pb.ServiceTally{Service: t.GetService()})
 		if proto.Equal(before, t) {
 			continue
@@ -147,7 +148,7 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 		}
 		m.Services = append(m.Services, t)
 	}
-	if until := r.server.Acks.DeferredUntil(); until.After(now) && until.After(r.reported.deferredUntil) {
+	if until := r.server.Acks.RetryDeadline(); until.After(now) && until.After(r.reported.deferredUntil) {
 		r.reported.deferredUntil, m.DeferredFor = until, durationpb.New(until.Sub(now))
 	}
 	if len(m.Services) == 0 && m.DeferredFor == nil {
@@ -158,8 +159,8 @@ func (r *Relay) tally() *pb.SubscribeRequest {
 
 const admissionFile = "admission.json"
 
-// loadAdmission reads the persisted admission parameters, so that a relay started during a
-// control-plane outage respects its last limit.
+// loadAdmission reads the saved relay list and connection rate limits, so that a relay started during
+// a control-plane outage respects them.
 func (r *Relay) loadAdmission() (d viewstream.AdmissionParams) {
 	path := filepath.Join(r.cfg.Dir, admissionFile)
 	b, err := os.ReadFile(path)

@@ -41,7 +41,7 @@ func TestRelay_ReconnectionsDoNotLeakMemory(t *testing.T) {
 			})
 		}
 		all.Wait()
-		eventually(t, "all clients have disconnected", func() bool { return r.Server().Connected() == 1 })
+		eventually(t, "all clients have disconnected", func() bool { return r.Server().SubscriberCount() == 1 })
 	}
 	reconnect(2000)
 	before := heapInUse()

@@ -18,14 +18,14 @@ func NewMetrics(r *Relay) prometheus.Collector {
 	droppedDesc := c.Desc("outcome_rows_dropped_total", "Request result summaries that could not be sent to the control plane.")
 	discardedDesc := c.Desc("outcome_rows_discarded_total", "Request result summaries from clients that were discarded, by reason.", "reason")
 	c.Scrape = func(out telemetry.Samples) {
-		out.Gauge(subscribersDesc, float64(r.server.Connected()))
+		out.Gauge(subscribersDesc, float64(r.server.SubscriberCount()))
 		out.Gauge(shareDesc, float64(r.server.Admission.Params().Share))
-		out.Gauge(ageDesc, r.client.Age().Seconds())
+		out.Gauge(ageDesc, r.client.DisconnectedFor().Seconds())
 		r.mu.Lock()
 		subscribed := len(r.lastUsed)
 		r.mu.Unlock()
 		out.Gauge(viewsDesc, float64(subscribed))
-		in, refused := r.server.Admission.Counts()
+		in, refused := r.server.Admission.StreamCounts()
 		for i, class := range []string{"high", "low"} {
 			out.Counter(admittedDesc, in[i], class, "admitted")
 			out.Counter(admittedDesc, refused[i], class, "rejected")

@@ -111,8 +111,8 @@ func TestReconnect_ClientsOfDeadRelayCountAsStale(t *testing.T) {
 		}
 		r.withdraw(t, first)
 		report, _ := r.control.Acks.Propagation("a")
-		if p := report.Objectives[0]; !p.Missed() || p.Due < 60 {
-			t.Errorf("%d of %d acknowledgements were in time, want a missed objective over all clients", p.InTime, p.Due)
+		if p := report.Objectives[0]; !p.Missed() || p.Total < 60 {
+			t.Errorf("%d of %d acknowledgements were in time, want a missed objective over all clients", p.InTime, p.Total)
 		}
 	})
 }
@@ -132,7 +132,7 @@ func TestReconnect_NewLeaderWaitsForPreviousSubscribers(t *testing.T) {
 	for relays := range 2 {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 10, relays, 40)
-			population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
+			population, sessions := r.control.Admission.EstimateSubscribers(), r.control.Acks.SessionCounts()
 			r.control.stop()
 			r.control = r.net.startControlPlane(t, "control", second)
 			r.control.Admission.Restore(population, sessions)
@@ -152,7 +152,7 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 			r.control.Views.Publish(newView(first, "a", 2, 1), viewdiff.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
-				missed := r.control.Acks.MissedObjectives()
+				missed := r.control.Acks.SlowPropagationByService()
 				report, _ := r.control.Acks.Propagation("a")
 				p := r.control.Acks.StaleCallers("a", []string{"a0001"})
 				if report.Disconnected != want || p.Callers != want || len(missed) != want {
@@ -169,7 +169,7 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 		r := newRegion(t, 15, 2, 60)
 		r.relays[0].stop()
 		r.withdraw(t, first)
-		r.control.Acks.MissedObjectives() // called by every discovery tick
+		r.control.Acks.SlowPropagationByService() // called by every discovery tick
 		r.crashClient(t, "control")
 		if report, _ := r.control.Acks.Propagation("a"); report.Disconnected != 1 || report.ExpectedWithin > 30*time.Second {
 			t.Errorf("%d clients are awaited for %s, want 1 for at most 30s", report.Disconnected, report.ExpectedWithin)
@@ -181,7 +181,7 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRegion(t, 10, 0, 12)
-		population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
+		population, sessions := r.control.Admission.EstimateSubscribers(), r.control.Acks.SessionCounts()
 		r.control.stop()
 		r.control = r.net.startControlPlane(t, "control", second)
 		r.control.Admission.Restore(population, sessions)
@@ -201,7 +201,7 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 			expect := func(after time.Duration, want int) {
 				t.Helper()
 				time.Sleep(after)
-				r.control.Acks.MissedObjectives() // called by every discovery tick
+				r.control.Acks.SlowPropagationByService() // called by every discovery tick
 				if got := r.control.Acks.StaleCallers("a", []string{"a0001"}).Callers; got != want {
 					t.Errorf("at %s: %d clients are awaited, want %d", address, got, want)
 				}

@@ -1,7 +1,7 @@
-// Package relay distributes views (services' endpoint lists) to subscribers on behalf of the control
-// plane, and merges the request outcomes that they report. A relay caches views on disk and forwards
-// them unchanged, so subscribers can move between servers without fetching full views. The control
-// plane sets the rate at which it accepts connections.
+// Package relay distributes views to subscribers on behalf of the control plane, and merges the
+// outcomes that they report. A relay caches views on disk and forwards them unchanged, so subscribers
+// can move between servers without fetching full views. The control plane sets each relay's
+// connection rate limit.
 package relay
 
 import (
@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
@@ -31,7 +33,9 @@ import (
 
 // Config configures a Relay. Name, Dir, Servers and Peer are required.
 type Config struct {
-	Name, Session, Library string
+	Name    string // must match the relay's certificate
+	Session string // identifies this process; empty means a random ID
+	Library string // software name and version, for status output
 	// Address is the address that the control plane advertises to subscribers.
 	Address string
 	// Dir is the relay's private cache directory.
@@ -43,13 +47,13 @@ type Config struct {
 	Authenticated func(*peer.Peer) bool
 	// Peer returns the identity in a stream's client certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// Reporter returns the ID to which a client's reported request outcomes are attributed. The default
-	// is "role/name".
-	Reporter func(ctx context.Context) (string, error)
+	// ReporterID returns the ID to which a client's outcomes are attributed. The default is
+	// "role/name".
+	ReporterID func(ctx context.Context) (string, error)
 	// OnDenied, if set, is called when a client subscribes to a service that it may not call.
 	OnDenied func(err error)
-	// Linger is how long a view stays cached after its last subscriber leaves. The default is one hour.
-	Linger time.Duration
+	// IdleTTL is how long a view stays cached after its last subscriber leaves. The default is 1h.
+	IdleTTL time.Duration
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
 	// Log may be nil.
@@ -61,22 +65,22 @@ const MaxServices = 20_000
 
 // Relay serves cached views to subscribers. Call Register to expose it and Run to keep it up to date.
 type Relay struct {
-	cfg       Config
-	server    *viewstream.Server
-	client    *viewclient.Client
-	outcomes  *aggregator
-	sendReady chan struct{} // signaled when Next may have a message
-	resync    chan struct{} // signaled when subscriptions may have changed
-	age       atomic.Int64  // cache age sent to subscribers, as a time.Duration
+	cfg             Config
+	server          *viewstream.Server
+	client          *viewclient.Client
+	outcomes        *aggregator
+	sendReady       chan struct{} // signaled when a message for the control plane may be ready
+	resync          chan struct{} // signaled when subscriptions may have changed
+	disconnectedFor atomic.Int64  // time cut off from the control plane, as a time.Duration
 
-	reported  reportedState // used only by Next
-	lastTally time.Time
+	reported     reportedState // already sent to the control plane; used only by Next
+	lastReportAt time.Time
 
-	mu        sync.Mutex           // must not be held while calling server
-	lastUsed  map[string]time.Time // when each service last had a subscriber
-	abandoned map[string]bool      // services in lastUsed with no subscriber and no view
-	rosters   []*pb.RosterRequest  // the leader's pending requests for subscriber lists
-	draining  bool
+	mu             sync.Mutex           // must not be held while calling server
+	lastUsed       map[string]time.Time // when each service last had a subscriber
+	abandoned      map[string]bool      // services in lastUsed with no subscriber and no view
+	rosterRequests []*pb.RosterRequest  // the leader's pending requests for subscriber lists
+	draining       bool
 }
 
 // Open returns a Relay that serves its persisted views immediately, even during a control-plane
@@ -89,8 +93,8 @@ func Open(cfg Config) (*Relay, error) {
 	r := &Relay{cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1), lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}}
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
-		Peer: cfg.Peer, Reserve: r.reserve, Release: r.release, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
-		Age: func() time.Duration { return time.Duration(r.age.Load()) },
+		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
+		DisconnectedFor: func() time.Duration { return time.Duration(r.disconnectedFor.Load()) },
 	})
 	var err error
 	r.client, err = viewclient.Open(viewclient.Config{
@@ -100,15 +104,15 @@ func Open(cfg Config) (*Relay, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a relay: %w", err)
 	}
-	r.restore()
+	r.serveFromDisk()
 	return r, nil
 }
 
 func (c *Config) setDefaults() {
-	c.Linger = cmp.Or(c.Linger, time.Hour)
-	if c.Reporter == nil {
+	c.IdleTTL = cmp.Or(c.IdleTTL, time.Hour)
+	if c.ReporterID == nil {
 		peer := c.Peer
-		c.Reporter = func(ctx context.Context) (string, error) {
+		c.ReporterID = func(ctx context.Context) (string, error) {
 			role, name, err := peer(ctx)
 			return role + "/" + name, err
 		}
@@ -119,8 +123,8 @@ func (c *Config) setDefaults() {
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
-// restore publishes the persisted views.
-func (r *Relay) restore() {
+// serveFromDisk offers subscribers the views cached on disk, under the saved connection rate limit.
+func (r *Relay) serveFromDisk() {
 	r.server.Admission.SetParams(r.loadAdmission())
 	e := r.client.Epoch()
 	if e.IsZero() {
@@ -135,23 +139,23 @@ func (r *Relay) restore() {
 		}
 	}
 	notify.Signal(r.resync)
-	r.tick()
+	r.refreshStatus()
 }
 
 // Register registers the relay's gRPC services with s.
 func (r *Relay) Register(s grpc.ServiceRegistrar) {
 	r.server.Register(s)
-	ingest.New(ingest.Config{Reporter: r.reporter}).Register(s)
+	ingest.New(ingest.Config{NewClientHandler: r.newReportHandler}).Register(s)
 }
 
-// reporter authenticates a client that reports request outcomes, and returns a handler for them.
-func (r *Relay) reporter(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	id, err := r.cfg.Reporter(ctx)
+// newReportHandler authenticates a client, and returns a handler for the outcomes that it reports.
+func (r *Relay) newReportHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
+	id, err := r.cfg.ReporterID(ctx)
 	if err != nil {
 		return nil, err
 	}
 	role, name, err := r.cfg.Peer(ctx)
-	return r.outcomes.reporter(id, authz.Caller{Role: role, Name: name}), err
+	return r.outcomes.newReportHandler(id, authz.Caller{Role: role, Name: name}), err
 }
 
 // Connected reports whether the relay is connected to the control plane.
@@ -167,8 +171,8 @@ func (r *Relay) CacheStatus() viewclient.Status { return r.client.Status() }
 func (r *Relay) Server() *viewstream.Server { return r.server }
 
 const (
-	tickInterval  = 200 * time.Millisecond
-	evictInterval = time.Minute
+	reportInterval = 200 * time.Millisecond
+	evictInterval  = time.Minute
 )
 
 // Run keeps the relay's views up to date until ctx is done.
@@ -181,7 +185,7 @@ func (r *Relay) Run(ctx context.Context) error {
 
 // maintain syncs subscriptions, triggers reports and evicts unused views until ctx is done.
 func (r *Relay) maintain(ctx context.Context) {
-	tick := time.NewTicker(tickInterval)
+	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
 	linger := time.NewTicker(evictInterval)
 	defer linger.Stop()
@@ -192,22 +196,22 @@ func (r *Relay) maintain(ctx context.Context) {
 		case <-r.resync:
 			r.syncSubscriptions()
 		case <-tick.C:
-			r.tick()
+			r.refreshStatus()
 		case <-linger.C:
 			r.evictIdle()
 		}
 	}
 }
 
-// tick updates the cache age and triggers a report to the control plane.
-func (r *Relay) tick() {
-	r.age.Store(int64(r.client.Age()))
+// refreshStatus updates r.disconnectedFor and triggers a report to the control plane.
+func (r *Relay) refreshStatus() {
+	r.disconnectedFor.Store(int64(r.client.DisconnectedFor()))
 	notify.Signal(r.sendReady)
 }
 
-// reserve counts service towards MaxServices and schedules a subscription to it at the control plane.
+// reserveService counts service towards MaxServices and schedules a subscription to it at the control plane.
 // It fails if the relay is full.
-func (r *Relay) reserve(service string) error {
+func (r *Relay) reserveService(service string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	_, active := r.lastUsed[service]
@@ -221,16 +225,16 @@ func (r *Relay) reserve(service string) error {
 	return nil
 }
 
-// release stops counting a service with no endpoint list and no subscribers towards MaxServices, so
-// that unknown names cannot fill the relay.
-func (r *Relay) release(service string) {
+// releaseService stops counting a service towards MaxServices. It is called when a service has no
+// view and no subscribers, so that nonexistent names cannot fill the relay.
+func (r *Relay) releaseService(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastUsed[service], r.abandoned[service] = r.cfg.Clock(), true
 	notify.Signal(r.resync)
 }
 
-// syncSubscriptions subscribes upstream to the services in use and drops abandoned ones.
+// syncSubscriptions subscribes upstream to the services that clients use or recently used.
 func (r *Relay) syncSubscriptions() {
 	r.dropAbandoned()
 	now, subscribed := r.cfg.Clock(), r.server.SubscribedServices()
@@ -258,7 +262,7 @@ func (r *Relay) dropAbandoned() {
 	if len(left) == 0 {
 		return
 	}
-	unresolved := r.client.UnsubscribeUnresolved(left...)
+	unresolved := r.client.UnsubscribeUncached(left...)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range unresolved {
@@ -267,18 +271,18 @@ func (r *Relay) dropAbandoned() {
 		}
 	}
 	for _, s := range left {
-		delete(r.abandoned, s) // if a view arrived after all, Linger applies
+		delete(r.abandoned, s) // if a view arrived after all, IdleTTL applies
 	}
 }
 
-// evictIdle drops views that have had no subscriber for Linger.
+// evictIdle drops views that have had no subscriber for Config.IdleTTL.
 func (r *Relay) evictIdle() {
 	r.syncSubscriptions()
 	now := r.cfg.Clock()
 	var gone []string
 	r.mu.Lock()
 	for s, at := range r.lastUsed {
-		if now.Sub(at) > r.cfg.Linger {
+		if now.Sub(at) > r.cfg.IdleTTL {
 			delete(r.lastUsed, s)
 			gone = append(gone, s)
 		}
@@ -289,4 +293,45 @@ func (r *Relay) evictIdle() {
 		r.server.Views.Forget(s)
 		r.outcomes.forgetService(s)
 	}
+}
+
+const (
+	// drainGrace is how long Drain waits for the last streams to close.
+	drainGrace   = 2 * time.Second
+	minDrainTime = time.Second
+)
+
+// Drain stops accepting subscribers and redirects the connected ones, at a rate that the other
+// servers can admit, within ctx's deadline.
+func (r *Relay) Drain(ctx context.Context) {
+	r.mu.Lock()
+	r.draining = true
+	r.mu.Unlock()
+	notify.Signal(r.sendReady) // so that the control plane stops advertising this relay
+	d := r.server.Admission.Params()
+	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
+	n := r.server.SubscriberCount()
+	period := drainTime(n, d.Share, len(others), timeLeft(ctx))
+	r.cfg.Log.Info("disconnecting clients before the relay shuts down", "subscribers", n, "period", period, "alternatives", others)
+	r.server.Drain(ctx, period, others)
+	for end := time.Now().Add(drainGrace); !r.server.Drained() && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// drainTime returns how long to spend redirecting subscribers to the other servers. perServerLimit is
+// the number of connections that each server admits per admission.Window.
+func drainTime(subscribers, perServerLimit, otherServers int, timeAvailable time.Duration) time.Duration {
+	rate := cmp.Or(perServerLimit, admission.DefaultMinLimit) * max(1, otherServers)
+	shortest := admission.TimeToAdmit(subscribers, rate)
+	// If time allows, use only half of the rate, to avoid rejections.
+	return max(minDrainTime, shortest, min(2*shortest, timeAvailable))
+}
+
+// timeLeft returns the time until ctx's deadline, or the maximum duration if it has none.
+func timeLeft(ctx context.Context) time.Duration {
+	if end, bounded := ctx.Deadline(); bounded {
+		return time.Until(end)
+	}
+	return math.MaxInt64
 }

@@ -115,17 +115,17 @@ func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epo
 	t.Helper()
 	cfg := viewstream.Config{Peer: peerFromMetadata}
 	if w != loopback {
-		cfg.Floor = admission.Floor(w.floor)
+		cfg.MinRateLimit = admission.MinLimit(w.floor)
 	}
 	c := &controlPlane{Server: viewstream.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
-	c.Views.Begin(e)
+	c.Views.BeginTerm(e)
 	c.address, c.stop = w.serve(t, address, func(g *grpc.Server) {
 		c.Register(g)
 		ingest.New(ingest.Config{
-			Reporter: func(context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
+			NewClientHandler: func(context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 				return func(*pb.ReportOutcomesRequest) bool { return true }, nil
 			},
-			Merged: func(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
+			NewRelayHandler: func(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
 				return func(m *pb.ReportMergedRequest) bool { c.merged <- m; return true }, nil
 			},
 		}).Register(g)
@@ -243,7 +243,7 @@ func TestRelay_ForwardsViewsUnchanged(t *testing.T) {
 	c.Views.Publish(newView(first, "a", 8, 2), viewdiff.Withdraws)
 	c.Views.Publish(newView(first, "b", 9, 1), viewdiff.Adds)
 	eventually(t, "both changes", func() bool { return x.hasVersion("a", first, 8) && x.hasVersion("b", first, 9) })
-	c.Views.Begin(second)
+	c.Views.BeginTerm(second)
 	c.Views.Publish(newView(second, "a", 1, 2), viewdiff.Adds)
 	eventually(t, "the new leader's version", func() bool { return x.hasVersion("a", second, 1) })
 	if x.Status().Connected && x.View("b").Version.Epoch != 1 {

@@ -55,8 +55,8 @@ func connections(t testing.TB, n int, at, role string) []*grpc.ClientConn {
 func TestReconnect_2000SubscribersOverTCP(t *testing.T) {
 	const n, times = 2000, 100
 	clock := fastClock(times)
-	s := viewstream.New(viewstream.Config{Peer: peerFromMetadata, Clock: clock, Floor: 50})
-	s.Views.Begin(first)
+	s := viewstream.New(viewstream.Config{Peer: peerFromMetadata, Clock: clock, MinRateLimit: 50})
+	s.Views.BeginTerm(first)
 	active := newView(first, "a", 1, 20)
 	s.Views.Publish(active, viewdiff.Adds)
 	s.Admission.Restore(n, nil)
@@ -100,7 +100,7 @@ func TestReconnect_2000SubscribersOverTCP(t *testing.T) {
 	if minimum := admission.Window * (n/time.Duration(limit) - 1); took < minimum {
 		t.Errorf("reconnecting took %s, want at least %s", took, minimum)
 	}
-	if in, _ := s.Admission.Counts(); in[0]+in[1] != n {
+	if in, _ := s.Admission.StreamCounts(); in[0]+in[1] != n {
 		t.Errorf("%d admissions, want one per client", in[0]+in[1])
 	}
 	if rejected.Load() > 6*n {
@@ -160,7 +160,7 @@ func TestRelay_LeaderChangeCostsUnder100Bytes(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := w.in.Load()
-	c.Views.Begin(leader)
+	c.Views.BeginTerm(leader)
 	c.Views.Publish(newView(leader, "payments", 7, 300), viewdiff.Adds)
 	next := x.change()
 	bytes := w.in.Load() - before

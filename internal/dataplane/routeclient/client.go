@@ -48,8 +48,8 @@ type Config struct {
 	Dial []grpc.DialOption
 	// ConnectedHosts, if set, returns the gateway's hosts in a stable order, for heartbeats.
 	ConnectedHosts func() []string
-	// Waiting, if set, returns the number of queued requests per service, for heartbeats.
-	Waiting func() map[string]int
+	// QueuedRequests, if set, returns the number of queued requests per service, for heartbeats.
+	QueuedRequests func() map[string]int
 	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.
 	Validate func(routetable.Route) error
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
@@ -60,29 +60,29 @@ type Config struct {
 
 // Client receives the route table from the control plane and caches it.
 type Client struct {
-	cfg        Config
-	table      atomic.Pointer[routetable.Table]
-	dirty      chan struct{} // requests a write to disk
-	ack        chan struct{} // requests an acknowledgement
-	deregister chan *deregistration
-	running    atomic.Bool
+	cfg           Config
+	table         atomic.Pointer[routetable.Table]
+	persistNeeded chan struct{}
+	ackNeeded     chan struct{}
+	deregister    chan *deregistration
+	running       atomic.Bool
 
-	mu               sync.Mutex
-	cache            *routetable.Cache
-	applied          *routetable.Cache // all OnChange hooks have returned
-	persisted        *routetable.Cache
-	persistErr       error
-	writes           int              // successful writes
-	attempted        notify.Broadcast // after each attempt to write to disk
-	changed          notify.Broadcast
-	hooks            []*func(*routetable.Table) // registered by OnChange
-	needFull         bool                       // a delta did not match the cached table
-	helloIncarnation string                     // store whose epoch is sent on connecting; empty means the latest
-	connected        string                     // the server's address; empty while disconnected
-	lastSeen         time.Time
-	outageLog        logthrottle.Throttle
-	fromDisk         *routetable.Table // the table loaded by Open
-	warnings         []string
+	mu                  sync.Mutex
+	latest              *routetable.Cache
+	applied             *routetable.Cache // the newest state that all OnChange hooks have processed
+	persisted           *routetable.Cache
+	persistErr          error
+	writes              int // successful writes
+	writeAttempted      notify.Broadcast
+	statusChanged       notify.Broadcast
+	hooks               []*func(*routetable.Table) // registered by OnChange
+	needFullTable       bool                       // a delta did not match the cached table
+	rejectedIncarnation string                     // of a server rejected as outdated; selects the epoch sent on reconnecting
+	serverAddr          string                     // empty while disconnected
+	lastSeen            time.Time
+	outageLog           logthrottle.Throttle
+	fromDisk            *routetable.Table // the table loaded by Open
+	warnings            []string
 }
 
 // Open loads the persisted table without connecting. It fails only if cfg is invalid. A corrupt file
@@ -93,7 +93,7 @@ func Open(cfg Config) (*Client, error) {
 	}
 	cfg.setDefaults()
 	c := &Client{
-		cfg: cfg, dirty: make(chan struct{}, 1), ack: make(chan struct{}, 1), deregister: make(chan *deregistration),
+		cfg: cfg, persistNeeded: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1), deregister: make(chan *deregistration),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
 		c.warnLocked("cannot create the route cache directory: " + err.Error())
@@ -107,9 +107,9 @@ func Open(cfg Config) (*Client, error) {
 		for i, r := range snapshot.Routes {
 			snapshot.Routes[i] = wire.ReparseRoute(r)
 		}
-		c.cache = routetable.Restore(snapshot, cfg.Validate)
-		c.persisted, c.lastSeen, c.fromDisk = c.cache, loaded.ModTime, c.cache.Received()
-		c.table.Store(c.cache.Serving())
+		c.latest = routetable.Restore(snapshot, cfg.Validate)
+		c.persisted, c.lastSeen, c.fromDisk = c.latest, loaded.ModTime, c.latest.Received()
+		c.table.Store(c.latest.Serving())
 	}
 	return c, nil
 }
@@ -128,8 +128,9 @@ func (c *Config) setDefaults() {
 // Table returns the active table, or nil if there is none. It does not block.
 func (c *Client) Table() *routetable.Table { return c.table.Load() }
 
-// Changed returns a channel that is closed when Table or Status, except Age, next changes.
-func (c *Client) Changed() <-chan struct{} { return c.changed.Wait() }
+// Changed returns a channel that is closed when the table or status next changes. The growth of
+// Status.Age does not count.
+func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }
 
 // Run receives and persists tables until ctx is done or Deregister succeeds, and then returns nil. It
 // can be called only once.
@@ -137,21 +138,21 @@ func (c *Client) Run(ctx context.Context) error {
 	if !c.running.CompareAndSwap(false, true) {
 		return errors.New("the route client was already started")
 	}
-	c.activate(c.snapshot())
+	c.activate(c.latestCache())
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
-	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
+	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
 	servers := func() []string { return c.cfg.Servers }
-	reconnect.Loop{Addresses: servers, Jitter: mathrand.Float64, Session: c.session, OnDisconnect: c.onDisconnect}.Run(ctx)
+	reconnect.Loop{Addresses: servers, Jitter: mathrand.Float64, RunStream: c.runStream, OnDisconnect: c.onDisconnect}.Run(ctx)
 	stop()
 	flusher.Wait()
 	return nil
 }
 
-func (c *Client) snapshot() *routetable.Cache {
+func (c *Client) latestCache() *routetable.Cache {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.cache
+	return c.latest
 }
 
 // OnChange calls f sequentially with each new table, before the table is acknowledged. If f is
@@ -169,14 +170,13 @@ func (c *Client) OnChange(f func(*routetable.Table)) (cancel func()) {
 	}
 }
 
-// activate makes cache's route table current, calls the OnChange callbacks and then acknowledges the
-// table. It is made current first so that code calling OnChange concurrently can read it.
+// activate makes cache's route table current, calls the OnChange hooks, then acknowledges the table.
 func (c *Client) activate(cache *routetable.Cache) {
 	t := cache.Serving()
-	c.table.Store(t)
+	c.table.Store(t) // first, so that code calling OnChange concurrently can read the table
 	c.mu.Lock()
 	hooks, fresh := c.hooks, c.applied.Serving() != t
-	c.changed.Notify()
+	c.statusChanged.Notify()
 	c.mu.Unlock()
 	for _, f := range hooks {
 		if fresh {
@@ -185,10 +185,10 @@ func (c *Client) activate(cache *routetable.Cache) {
 	}
 	c.mu.Lock()
 	c.applied = cache
-	c.changed.Notify()
+	c.statusChanged.Notify()
 	c.mu.Unlock()
-	notify.Signal(c.dirty)
-	notify.Signal(c.ack)
+	notify.Signal(c.persistNeeded)
+	notify.Signal(c.ackNeeded)
 }
 
 // onDisconnect logs why a stream closed, and requests a full table next time if a delta did not
@@ -196,18 +196,18 @@ func (c *Client) activate(cache *routetable.Cache) {
 func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.connected != "" {
-		c.connected = ""
-		c.changed.Notify()
+	if c.serverAddr != "" {
+		c.serverAddr = ""
+		c.statusChanged.Notify()
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	if now := time.Now(); c.outageLog.Failed(now) {
+	if now := time.Now(); c.outageLog.RecordFailure(now) {
 		c.cfg.Log.Info("not receiving route updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 	if errors.Is(err, viewdiff.ErrBase) || errors.Is(err, viewdiff.ErrDigest) {
-		c.needFull = true
+		c.needFullTable = true
 	}
 	for _, rule := range []error{
 		viewdiff.ErrBase, viewdiff.ErrDigest, viewdiff.ErrMalformed, fence.ErrOlderEpoch, fence.ErrFormerIncarnation,
@@ -219,23 +219,23 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	}
 }
 
-// observeEpoch records the server's epoch (leader term), and fails if it is an outdated leader's. If
-// the epoch is new, it waits briefly for it to be written to disk.
+// observeEpoch records the server's epoch, and fails if the server is an outdated leader. It waits
+// briefly for a new epoch to be written to disk.
 func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable.ApplyOptions) error {
 	c.mu.Lock()
-	before := c.cache
+	before := c.latest
 	next, result, err := before.ObserveEpoch(e, opts)
-	c.helloIncarnation = ""
+	c.rejectedIncarnation = ""
 	if err != nil {
-		c.helloIncarnation = e.Incarnation
+		c.rejectedIncarnation = e.Incarnation
 		c.mu.Unlock()
 		return err
 	}
-	c.cache = next
+	c.latest = next
 	if c.applied == before {
 		c.applied = next
 	}
-	c.warnResultLocked(result, e)
+	c.warnIfSuspiciousUpdateLocked(result, e)
 	c.mu.Unlock()
 	if next != before {
 		c.awaitPersisted(ctx, next)
@@ -246,25 +246,83 @@ func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable
 // applyDelta updates the cache and activates the resulting table.
 func (c *Client) applyDelta(d routetable.Delta, opts routetable.ApplyOptions) error {
 	c.mu.Lock()
-	next, result, err := c.cache.Apply(d, opts)
+	next, result, err := c.latest.Apply(d, opts)
 	if err != nil {
 		c.mu.Unlock()
 		return err
 	}
-	c.cache, c.needFull = next, false
-	c.warnResultLocked(result, d.Epoch)
+	c.latest, c.needFullTable = next, false
+	c.warnIfSuspiciousUpdateLocked(result, d.Epoch)
 	c.mu.Unlock()
 	c.activate(next)
 	return nil
 }
 
-// warnResultLocked warns if an update came from a new store, or omitted routes still being served.
-func (c *Client) warnResultLocked(result routetable.ApplyResult, e view.Epoch) {
+// warnIfSuspiciousUpdateLocked warns if the control plane's database was replaced, or if routes
+// vanished without being deleted. epoch is used only in the message.
+func (c *Client) warnIfSuspiciousUpdateLocked(result routetable.ApplyResult, epoch view.Epoch) {
 	if result.NewIncarnation {
-		c.warnLocked(fmt.Sprintf("the control plane's database was replaced (epoch %s)", e))
+		c.warnLocked(fmt.Sprintf("the control plane's database was replaced (epoch %s)", epoch))
 	}
 	if n := len(result.Orphaned); n > 0 {
 		some := result.Orphaned[:min(n, 10)]
 		c.warnLocked(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, some))
+	}
+}
+
+// epochPersistTimeout limits how long a route update waits for a new epoch to be written to disk.
+const epochPersistTimeout = time.Second
+
+var tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the route table", Version: 1}
+
+// persist writes the cache if it has changed, and reports whether the file is up to date.
+func (c *Client) persist() bool {
+	c.mu.Lock()
+	cache, persisted := c.latest, c.persisted
+	c.mu.Unlock()
+	if cache == persisted {
+		return true
+	}
+	err := tableFile.Save(c.cfg.Path, cache.Snapshot())
+	c.recordWriteResult(cache, err)
+	return err == nil
+}
+
+func (c *Client) recordWriteResult(cache *routetable.Cache, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err == nil {
+		c.persisted = cache
+		c.writes++
+	}
+	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
+		c.warnLocked(err.Error())
+	}
+	c.persistErr = err
+	c.writeAttempted.Notify()
+	c.statusChanged.Notify()
+	notify.Signal(c.ackNeeded)
+}
+
+// awaitPersisted waits until cache is on disk or a write fails. It gives up after
+// epochPersistTimeout, so that a hung disk cannot block route updates.
+func (c *Client) awaitPersisted(ctx context.Context, cache *routetable.Cache) {
+	notify.Signal(c.persistNeeded)
+	timer := time.NewTimer(epochPersistTimeout)
+	defer timer.Stop()
+	for {
+		c.mu.Lock()
+		done, attempted := c.persisted == cache || c.persistErr != nil, c.writeAttempted.Wait()
+		c.mu.Unlock()
+		if done {
+			return
+		}
+		select {
+		case <-attempted:
+		case <-timer.C:
+			return
+		case <-ctx.Done():
+			return
+		}
 	}
 }

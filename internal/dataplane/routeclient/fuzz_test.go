@@ -78,14 +78,14 @@ func FuzzServerMessages(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.cache, c.persistErr = cache, io.ErrShortWrite // after a write error the session does not wait for the disk
+		c.latest, c.persistErr = cache, io.ErrShortWrite // after a write error the session does not wait for the disk
 		c.table.Store(cache.Serving())
 		ctx := peer.NewContext(t.Context(), &peer.Peer{})
-		s := &session{client: c, stream: &scripted{ctx: ctx, in: in}, idleTimer: time.NewTimer(time.Hour), welcome: make(chan struct{})}
-		if err := s.receive(ctx); err == nil {
+		s := &session{client: c, stream: &scripted{ctx: ctx, in: in}, idleTimer: time.NewTimer(time.Hour), accepted: make(chan struct{})}
+		if err := s.receiveLoop(ctx); err == nil {
 			t.Fatal("receive returned no error")
 		}
-		received := c.cache.Received()
+		received := c.latest.Received()
 		if received.Version.Compare(cache.Received().Version) == view.Older {
 			t.Fatalf("the version decreased to %s", received.Version)
 		}

@@ -36,7 +36,7 @@ func newTestCache(t testing.TB, counter uint64) *routetable.Cache {
 }
 
 func encode(s routetable.Snapshot) ([]byte, error) { return tableFile.Encode(s) }
-func frame(body []byte) []byte                     { return tableFile.Frame(body) }
+func frame(body []byte) []byte                     { return tableFile.AddHeader(body) }
 func replace(path string, content []byte) error    { return fsutil.RewriteFile(path, content) }
 func decode(b []byte) (routetable.Snapshot, error) {
 	var s routetable.Snapshot
@@ -148,11 +148,11 @@ func TestTableFile_FullDiskKeepsPreviousFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	one, two := newTestCache(t, 1), newTestCache(t, 2)
-	c.cache = one
+	c.latest = one
 	if !c.persist() {
 		t.Fatal(c.persistErr)
 	}
-	c.cache = two
+	c.latest = two
 	if err := os.Symlink("/dev/full", path+".tmp"); err != nil { // writing to it gives ENOSPC
 		t.Fatal(err)
 	}

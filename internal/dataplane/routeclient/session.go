@@ -22,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// deregistration is a Deregister request to the running session.
+// deregistration asks the open stream to deregister the gateway. done receives the result.
 type deregistration struct{ done chan error }
 
 // Deregister removes a gateway that has stopped serving from the cluster. It waits for the control
@@ -44,18 +44,18 @@ func (c *Client) Deregister(ctx context.Context) error {
 
 // session is one stream to a server, shared by a receiving and a sending goroutine.
 type session struct {
-	client    *Client
-	address   string
-	stream    pb.RouteService_WatchRoutesClient
-	idleTimer *time.Timer // cancels an idle stream
-	opts      routetable.ApplyOptions
-	applied   bool            // a table was applied on this stream
-	welcome   chan struct{}   // closed when the server accepts the stream
-	leaving   *deregistration // written by the sender; read after it exits
+	client            *Client
+	address           string
+	stream            pb.RouteService_WatchRoutesClient
+	idleTimer         *time.Timer // cancels an idle stream
+	opts              routetable.ApplyOptions
+	applied           bool            // a table was applied on this stream
+	accepted          chan struct{}   // closed when the server accepts the stream
+	pendingDeregister *deregistration // written by the sender; read after it exits
 }
 
-// session runs one stream until it closes, and reports whether a table was applied.
-func (c *Client) session(ctx context.Context, address string) (applied bool, err error) {
+// runStream runs one stream until it closes, and reports whether a table was applied.
+func (c *Client) runStream(ctx context.Context, address string) (applied bool, err error) {
 	options := append([]grpc.DialOption{
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize)),
 	}, c.cfg.Dial...)
@@ -64,55 +64,56 @@ func (c *Client) session(ctx context.Context, address string) (applied bool, err
 		return false, fmt.Errorf("cannot connect to the control plane at %s: %w", address, err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s := &session{client: c, address: address, welcome: make(chan struct{}), idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel)}
+	s := &session{client: c, address: address, accepted: make(chan struct{}), idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel)}
 	defer s.idleTimer.Stop()
 	var sender sync.WaitGroup
 	if s.stream, err = pb.NewRouteServiceClient(conn).WatchRoutes(ctx); err == nil {
 		sender.Go(func() {
 			defer cancel()
-			s.send(ctx)
+			s.sendLoop(ctx)
 		})
-		err = s.receive(ctx)
+		err = s.receiveLoop(ctx)
 	}
 	cancel()
 	sender.Wait()
 	return s.applied, errors.Join(s.finishDeregister(err), conn.Close())
 }
 
-// finishDeregister passes the stream's result to a pending Deregister call.
+// finishDeregister passes the stream's final error to a pending Deregister call, if any. It returns
+// reconnect.ErrStop if the gateway was deregistered, and otherwise err.
 func (s *session) finishDeregister(err error) error {
-	if s.leaving == nil {
+	if s.pendingDeregister == nil {
 		return err
 	}
 	if errors.Is(err, io.EOF) {
-		s.leaving.done <- nil
+		s.pendingDeregister.done <- nil
 		return reconnect.ErrStop
 	}
-	s.leaving.done <- fmt.Errorf("cannot deregister the gateway: %w", err)
+	s.pendingDeregister.done <- fmt.Errorf("cannot deregister the gateway: %w", err)
 	return err
 }
 
-// send sends hello, then acknowledgements and heartbeats. The receiver reports stream errors.
-func (s *session) send(ctx context.Context) {
+// sendLoop sends the handshake, acknowledgements and heartbeats. receiveLoop reports stream errors.
+func (s *session) sendLoop(ctx context.Context) {
 	if s.stream.Send(s.client.hello()) != nil {
 		return
 	}
 	heartbeat := time.NewTicker(reconnect.HeartbeatInterval)
 	defer heartbeat.Stop()
 	var goodbyes chan *deregistration // nil until welcomed
-	welcome := s.welcome
+	welcome := s.accepted
 	for {
 		var m *pb.WatchRoutesRequest
 		select {
 		case <-welcome:
 			welcome, goodbyes = nil, s.client.deregister
 			continue
-		case <-s.client.ack:
+		case <-s.client.ackNeeded:
 			m = s.client.ackMessage()
 		case <-heartbeat.C:
 			m = s.client.heartbeatMessage()
 		case g := <-goodbyes:
-			s.leaving, goodbyes = g, nil
+			s.pendingDeregister, goodbyes = g, nil
 			m = &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{Goodbye: &pb.RouteGoodbye{}}}
 		case <-ctx.Done():
 			return
@@ -123,7 +124,7 @@ func (s *session) send(ctx context.Context) {
 	}
 }
 
-func (s *session) receive(ctx context.Context) error {
+func (s *session) receiveLoop(ctx context.Context) error {
 	if _, err := s.stream.Header(); err != nil {
 		return err
 	}
@@ -138,7 +139,10 @@ func (s *session) receive(ctx context.Context) error {
 		s.client.recordServerContact()
 		switch m := m.GetMessage().(type) {
 		case *pb.WatchRoutesResponse_Welcome:
-			if err := s.handleWelcome(ctx, m.Welcome, welcomed); err != nil {
+			if welcomed {
+				return errors.New("protocol error: duplicate welcome message")
+			}
+			if err := s.handleWelcome(ctx, m.Welcome); err != nil {
 				return err
 			}
 			welcomed = true
@@ -155,18 +159,16 @@ func (s *session) receive(ctx context.Context) error {
 	}
 }
 
-func (s *session) handleWelcome(ctx context.Context, w *pb.RouteWelcome, duplicate bool) error {
-	if duplicate {
-		return errors.New("protocol error: duplicate welcome message")
-	}
+// handleWelcome checks the epoch in the server's handshake reply and marks the client connected.
+func (s *session) handleWelcome(ctx context.Context, w *pb.RouteWelcome) error {
 	p, ok := peer.FromContext(s.stream.Context())
 	s.opts = routetable.ApplyOptions{Authenticated: ok && s.client.cfg.Authenticated(p), Validate: s.client.cfg.Validate}
 	if err := s.client.observeEpoch(ctx, wire.Epoch(w.GetEpoch()), s.opts); err != nil {
 		return err
 	}
 	s.client.onConnect(s.address)
-	close(s.welcome)
-	notify.Signal(s.client.ack) // hello does not carry NACKs or persistence errors
+	close(s.accepted)
+	notify.Signal(s.client.ackNeeded) // hello does not carry NACKs or persistence errors
 	return nil
 }
 
@@ -195,9 +197,9 @@ func (c *Client) recordServerContact() {
 func (c *Client) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.connected = address
-	c.cfg.Log.Info("connected for route updates", "server", address, "downtime", c.outageLog.Recovered(time.Now()).Round(time.Millisecond))
-	c.changed.Notify()
+	c.serverAddr = address
+	c.cfg.Log.Info("connected for route updates", "server", address, "downtime", c.outageLog.RecordSuccess(time.Now()).Round(time.Millisecond))
+	c.statusChanged.Notify()
 }
 
 // hello returns the stream's first message, which identifies the gateway and its cached table. If a
@@ -208,12 +210,12 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	m := &pb.RouteHello{
 		Name: c.cfg.Name, Session: c.cfg.Session,
 		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, Library: c.cfg.Library,
-		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.cache.Epoch()),
+		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
-	if c.helloIncarnation != "" {
-		m.Epoch = wire.EpochProto(c.cache.EpochOf(c.helloIncarnation))
+	if c.rejectedIncarnation != "" {
+		m.Epoch = wire.EpochProto(c.latest.EpochOf(c.rejectedIncarnation))
 	}
-	if c.needFull && m.Serving != nil {
+	if c.needFullTable && m.Serving != nil {
 		m.Serving.Digest = ""
 	}
 	return &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: m}}
@@ -224,8 +226,8 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 	if c.cfg.ConnectedHosts != nil {
 		b.Hosts = c.cfg.ConnectedHosts()
 	}
-	if c.cfg.Waiting != nil {
-		waiting := c.cfg.Waiting()
+	if c.cfg.QueuedRequests != nil {
+		waiting := c.cfg.QueuedRequests()
 		for _, service := range slices.Sorted(maps.Keys(waiting)) {
 			b.Waiting = append(b.Waiting, &pb.WaitingRequests{Service: service, Requests: int32(min(waiting[service], math.MaxInt32))})
 		}

@@ -15,15 +15,15 @@ type Status struct {
 	// PersistedVersion is the version on disk. PersistError is set if the last write failed.
 	PersistedVersion view.Version
 	PersistError     string
-	// Epoch is the highest leader term seen from the most recently seen control-plane store.
+	// Epoch is the highest epoch seen in the most recently seen incarnation.
 	Epoch view.Epoch
 	// Source is where the table came from: "disk", "stream", or empty if there is none.
 	Source string
 	// Connected reports whether Server has accepted the stream.
 	Connected bool
 	Server    string
-	// Age is the time since the last server message or, before the first, since the file was written.
-	// It is zero if there is neither.
+	// Age is the time since the last server message. Until one arrives, it is the age of the cache
+	// file, or zero without a file.
 	Age time.Duration
 	// NackReasons explains, per service, why the served route differs from the one received.
 	NackReasons map[string]string
@@ -40,11 +40,11 @@ func (c *Client) Status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := Status{
-		Connected: c.connected != "", Server: c.connected,
-		Epoch: c.cache.Epoch(), NackReasons: c.cache.NackReasons(), Orphaned: c.cache.Orphaned(),
+		Connected: c.serverAddr != "", Server: c.serverAddr,
+		Epoch: c.latest.Epoch(), NackReasons: c.latest.NackReasons(), Orphaned: c.latest.Orphaned(),
 		Warnings: append([]string(nil), c.warnings...),
 	}
-	if t := c.cache.Received(); t != nil {
+	if t := c.latest.Received(); t != nil {
 		s.Version, s.Digest, s.Source = t.Version, t.Digest.String(), cachefile.SourceStream
 		if t == c.fromDisk {
 			s.Source = cachefile.SourceDisk
@@ -70,5 +70,5 @@ func (c *Client) warnLocked(text string) {
 	c.cfg.Log.Warn(text, "gateway", c.cfg.Name)
 	c.warnings = append(c.warnings, text)
 	c.warnings = c.warnings[max(0, len(c.warnings)-maxWarnings):]
-	c.changed.Notify()
+	c.statusChanged.Notify()
 }

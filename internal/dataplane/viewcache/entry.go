@@ -1,5 +1,5 @@
-// Package viewcache holds a client's last-known-good view (endpoint list) of a service and applies
-// updates to it. It rejects outdated updates, and limits how fast endpoints can be removed.
+// Package viewcache holds a client's last-known-good view of a service and applies updates to it. It
+// rejects outdated updates, and limits how fast endpoints can be removed.
 package viewcache
 
 import (
@@ -13,23 +13,22 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Entry is a client's cached state for one service: the view it received and the view it serves. It
-// is immutable, and a nil Entry is empty.
+// Entry is a client's cached state for one service: the view it received and the view it routes by.
+// It is immutable, and a nil Entry is empty.
 //
-// Updates take effect immediately, with these safeguards:
-//   - A view with no endpoints leaves the previous ones in use, unless it is marked Deleted or Empty.
-//   - Removals for poor health in any ten minutes must leave the [view.GuardFloor] share in use.
-//     Deregistrations, planned stops and operator overrides apply at once and do not count.
-//   - Absence from a new incarnation (a newly created store) is not a deregistration or planned stop.
-//   - Views from another region are rejected.
+// The two views differ when the client keeps endpoints that an update removed:
+//   - The update has no endpoints, but is not marked Deleted or Empty.
+//   - Too many endpoints were removed as unhealthy in ten minutes. [view.GuardFloor] sets the limit.
+//   - Too many endpoints vanished when the control plane's database was replaced.
+//
+// Deregistrations, planned stops and operator overrides do not count towards these limits.
 type Entry struct {
 	received, serving *view.Service
-	removedAt         map[string]time.Duration // time of each health removal, keyed by endpoint ID
-	highWater         []view.Version           // highest version per incarnation, most recently seen last
+	removedAt         map[string]time.Duration // when each endpoint was removed as unhealthy, by ID
+	highestVersions   []view.Version           // one per incarnation, most recently seen last
 	nackReason        string
-	// inherited holds the IDs of endpoints from an earlier incarnation that the current one has
-	// never listed. Their absence is not a removal.
-	inherited map[string]bool
+	// orphans holds the IDs of endpoints that vanished when the database was replaced.
+	orphans map[string]bool
 }
 
 // shrinkWindow is how long an unhealthy endpoint's removal counts towards the limit on removals.
@@ -43,7 +42,8 @@ func (h *Entry) Received() *view.Service {
 	return h.received
 }
 
-// Serving returns the view to route by, or nil. It has the same version as Received.
+// Serving returns the view to route by, or nil. It is the received view, plus any endpoints that the
+// client refused to remove.
 func (h *Entry) Serving() *view.Service {
 	if h == nil {
 		return nil
@@ -51,7 +51,8 @@ func (h *Entry) Serving() *view.Service {
 	return h.serving
 }
 
-// NackReason explains why Serving differs from Received. It is empty if they match.
+// NackReason explains why the client rejected (NACKed) the last update's endpoint removals. It is
+// empty if the update was applied in full.
 func (h *Entry) NackReason() string {
 	if h == nil {
 		return ""
@@ -59,53 +60,54 @@ func (h *Entry) NackReason() string {
 	return h.nackReason
 }
 
-// Apply returns the entry that results from update c. The caller must have checked that c is not from
-// an outdated leader. now is a monotonic time. On error it returns h; the caller should request a
-// full view after viewdiff.ErrBase or ErrDigest, and disconnect otherwise.
-func (h *Entry) Apply(c viewdiff.Change, now time.Duration) (*Entry, error) {
-	if c.Service == "" || c.To.Incarnation == "" || c.To.Incarnation != c.Epoch.Incarnation || c.To.Epoch != c.Epoch.Number {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", c.To, c.Service, c.Epoch, viewdiff.ErrMalformed)
+// Apply returns the entry that results from change. It rejects older versions and other regions, but
+// the caller must reject outdated leaders. now is a monotonic time.
+//
+// On error, the entry is returned unchanged. Request a full view after viewdiff.ErrBase or ErrDigest,
+// and disconnect after any other error.
+func (h *Entry) Apply(change viewdiff.Change, now time.Duration) (*Entry, error) {
+	if change.Service == "" || change.To.Incarnation == "" || change.To.Incarnation != change.Epoch.Incarnation || change.To.Epoch != change.Epoch.Number {
+		return h, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", change.To, change.Service, change.Epoch, viewdiff.ErrMalformed)
 	}
-	if received := h.Received(); received != nil && received.Version.Region != "" && c.To.Region != received.Version.Region {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", c.To, c.Service, fence.ErrOtherRegion, received.Version.Region)
+	if received := h.Received(); received != nil && received.Version.Region != "" && change.To.Region != received.Version.Region {
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOtherRegion, received.Version.Region)
 	}
-	if top, known := h.highestVersion(c.To.Incarnation); known && c.To.Compare(top) == view.Older {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", c.To, c.Service, fence.ErrOlderVersion, top)
+	if top, known := h.highestVersion(change.To.Incarnation); known && change.To.Compare(top) == view.Older {
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOlderVersion, top)
 	}
-	if !c.Full() && c.To.Compare(c.Base) == view.Incomparable {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", c.To, c.Service, c.Base, viewdiff.ErrBase)
+	if !change.Full() && change.To.Compare(change.Base) == view.Incomparable {
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", change.To, change.Service, change.Base, viewdiff.ErrBase)
 	}
-	received, err := viewdiff.Apply(h.Received(), c)
+	received, err := viewdiff.Apply(h.Received(), change)
 	if err != nil {
 		return h, err
 	}
-	next := &Entry{received: received, highWater: h.advanceHighWater(c.To)}
+	next := &Entry{received: received, highestVersions: h.highestVersionsWith(change.To)}
 	next.applyShrinkCap(h, now)
 	return next, nil
 }
 
-// applyShrinkCap sets the endpoints to route to, and limits how far that list shrinks. If the
-// received list is unexpectedly empty, or removes too many endpoints as unhealthy, it keeps endpoints
-// from before, the previous entry.
-func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
+// applyShrinkCap derives the view to route by from the received view. If that view is unexpectedly
+// empty or removes too many endpoints, some endpoints of oldEntry are kept.
+func (h *Entry) applyShrinkCap(oldEntry *Entry, now time.Duration) {
 	h.serving = h.received
-	old := before.Serving()
+	old := oldEntry.Serving()
 	if old == nil || h.received.Deleted || h.received.Empty {
 		return
 	}
-	h.inherit(before)
+	h.trackOrphans(oldEntry)
 	if len(h.received.Endpoints) == 0 && old.InRotation() > 0 {
-		h.removedAt = before.removedAt
-		h.retain(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
+		h.removedAt = oldEntry.removedAt
+		h.keepInRotation(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
 		h.nackReason = "the new endpoint list is empty; keeping the previous endpoints"
 		return
 	}
-	removed := h.trackRemovals(before, now)
+	removed := h.trackRemovals(oldEntry, now)
 	in := h.received.InRotation()
 	var retained []view.Endpoint
 	for _, e := range removed {
 		floor := h.received.GuardFloor
-		if h.inherited[e.ID] { // not a health removal, so the policy does not apply
+		if h.orphans[e.ID] { // not a health removal, so the policy does not apply
 			floor = view.DefaultGuardFloor
 		}
 		if in+len(retained) < floor.MinEndpoints(in+len(h.removedAt)) {
@@ -114,49 +116,49 @@ func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 	}
 	if len(retained) > 0 {
 		h.nackReason = fmt.Sprintf("only %d endpoints would remain after %d health removals in 10 minutes; keeping %d of the removed endpoints in rotation", in, len(h.removedAt), len(retained))
-		h.retain(retained)
+		h.keepInRotation(retained)
 		for _, e := range retained {
 			delete(h.removedAt, e.ID)
 		}
 	}
 }
 
-// inherit records which endpoints of before were listed only before the control plane's store was
-// replaced. Their absence from the new store's views is subject to the limit on removals.
-func (h *Entry) inherit(before *Entry) {
-	foreign := before.received.Version.Compare(h.received.Version) == view.Incomparable
-	if !foreign && len(before.inherited) == 0 {
+// trackOrphans records which endpoints of oldEntry vanished when the control plane's database was
+// replaced. They may still be running, so they are not treated as deregistered.
+func (h *Entry) trackOrphans(oldEntry *Entry) {
+	foreign := oldEntry.received.Version.Compare(h.received.Version) == view.Incomparable
+	if !foreign && len(oldEntry.orphans) == 0 {
 		return
 	}
-	h.inherited = map[string]bool{}
+	h.orphans = map[string]bool{}
 	add := func(id string) {
-		if _, listed := h.received.Endpoint(id); !listed && (foreign || before.inherited[id]) {
-			h.inherited[id] = true
+		if _, listed := h.received.Endpoint(id); !listed && (foreign || oldEntry.orphans[id]) {
+			h.orphans[id] = true
 		}
 	}
-	for _, e := range before.serving.Endpoints {
+	for _, e := range oldEntry.serving.Endpoints {
 		add(e.ID)
 	}
-	for id := range before.removedAt {
+	for id := range oldEntry.removedAt {
 		add(id)
 	}
 }
 
-// trackRemovals records when endpoints stopped receiving traffic, and returns those removed since the
-// previous entry, before. Deregistered endpoints and operator overrides do not count.
-func (h *Entry) trackRemovals(before *Entry, now time.Duration) (removed []view.Endpoint) {
+// trackRemovals returns the endpoints that have left rotation since oldEntry, and records their
+// removal time. Deregistered endpoints and operator overrides do not count.
+func (h *Entry) trackRemovals(oldEntry *Entry, now time.Duration) (removed []view.Endpoint) {
 	h.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
 		e, listed := h.received.Endpoint(id)
-		return e.RemovalReason == view.RemovedByOverride || !listed && !h.inherited[id]
+		return e.RemovalReason == view.RemovedByOverride || !listed && !h.orphans[id]
 	}
-	for id, at := range before.removedAt {
+	for id, at := range oldEntry.removedAt {
 		if t, _ := h.received.Endpoint(id); !t.InRotation() && !exempt(id) && now-at <= shrinkWindow {
 			h.removedAt[id] = at
 		}
 	}
-	for old, cur := range viewdiff.Differing(before.serving.Endpoints, h.received.Endpoints) {
+	for old, cur := range viewdiff.ChangedEndpoints(oldEntry.serving.Endpoints, h.received.Endpoints) {
 		if old != nil && old.InRotation() && (cur == nil || !cur.InRotation()) && !exempt(old.ID) {
 			removed = append(removed, *old)
 			h.removedAt[old.ID] = now
@@ -165,55 +167,55 @@ func (h *Entry) trackRemovals(before *Entry, now time.Duration) (removed []view.
 	return removed
 }
 
-// retain keeps routing to the given endpoints, although the received endpoint list removed them.
-func (h *Entry) retain(retained []view.Endpoint) {
+// keepInRotation keeps routing to the given endpoints, although the received view removed them.
+func (h *Entry) keepInRotation(retained []view.Endpoint) {
 	serving := *h.received
-	serving.Endpoints = viewdiff.Merge(h.received.Endpoints, retained, nil)
-	viewdiff.Seal(&serving, h.received)
+	serving.Endpoints = viewdiff.MergeEndpoints(h.received.Endpoints, retained, nil)
+	viewdiff.StoreDigest(&serving, h.received)
 	h.serving = &serving
 }
 
-// highestVersion returns the newest version seen from the store with ID incarnation, if any.
+// highestVersion returns the newest view version seen in the given incarnation, if any.
 func (h *Entry) highestVersion(incarnation string) (view.Version, bool) {
 	if h == nil {
 		return view.Version{}, false
 	}
-	i := slices.IndexFunc(h.highWater, func(v view.Version) bool { return v.Incarnation == incarnation })
+	i := slices.IndexFunc(h.highestVersions, func(v view.Version) bool { return v.Incarnation == incarnation })
 	if i < 0 {
 		return view.Version{}, false
 	}
-	return h.highWater[i], true
+	return h.highestVersions[i], true
 }
 
-// advanceHighWater returns the highest version seen from each control-plane store, updated with v.
-func (h *Entry) advanceHighWater(v view.Version) (out []view.Version) {
+// highestVersionsWith returns a copy of highestVersions with v as the entry for v's incarnation.
+func (h *Entry) highestVersionsWith(v view.Version) (out []view.Version) {
 	if h != nil {
-		out = slices.DeleteFunc(slices.Clone(h.highWater), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
+		out = slices.DeleteFunc(slices.Clone(h.highestVersions), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
 	}
 	out = append(out, v)
-	return out[max(0, len(out)-fence.MaxMarks):]
+	return out[max(0, len(out)-fence.MaxIncarnations):]
 }
 
 // ServiceSnapshot is the persisted form of an Entry.
 type ServiceSnapshot struct {
 	Received view.Service `json:"received"`
-	// Retained lists the removed endpoints that the client keeps in rotation.
-	Retained []view.Endpoint `json:"retained,omitempty"`
-	// Removed lists the endpoint IDs of recent health removals, sorted.
-	Removed    []string       `json:"removed,omitempty"`
-	NackReason string         `json:"nackReason,omitempty"`
-	HighWater  []view.Version `json:"highWater"`
-	// Inherited lists the IDs of endpoints not listed since the store was replaced, sorted.
-	Inherited []string `json:"inherited,omitempty"`
+	// KeptEndpoints are the endpoints that the server removed but the client still routes to.
+	KeptEndpoints []view.Endpoint `json:"retained,omitempty"`
+	// RemovedIDs lists the endpoints recently removed as unhealthy, sorted.
+	RemovedIDs      []string       `json:"removed,omitempty"`
+	NackReason      string         `json:"nackReason,omitempty"` // why KeptEndpoints were kept
+	HighestVersions []view.Version `json:"highWater"`            // one per incarnation
+	// OrphanIDs lists the endpoints that vanished when the server's database was replaced, sorted.
+	OrphanIDs []string `json:"inherited,omitempty"`
 }
 
 // Snapshot returns the state to persist. h must not be nil.
 func (h *Entry) Snapshot() ServiceSnapshot {
-	s := ServiceSnapshot{Received: *h.received, Removed: slices.Sorted(maps.Keys(h.removedAt)), NackReason: h.nackReason, HighWater: h.highWater}
-	s.Inherited = slices.Sorted(maps.Keys(h.inherited))
+	s := ServiceSnapshot{Received: *h.received, RemovedIDs: slices.Sorted(maps.Keys(h.removedAt)), NackReason: h.nackReason, HighestVersions: h.highestVersions}
+	s.OrphanIDs = slices.Sorted(maps.Keys(h.orphans))
 	for _, e := range h.serving.Endpoints {
 		if t, received := h.received.Endpoint(e.ID); !received || t != e {
-			s.Retained = append(s.Retained, e)
+			s.KeptEndpoints = append(s.KeptEndpoints, e)
 		}
 	}
 	return s
@@ -222,16 +224,16 @@ func (h *Entry) Snapshot() ServiceSnapshot {
 // RestoreService rebuilds an Entry from a snapshot. It treats recent removals of unhealthy endpoints
 // as having happened at now, because monotonic times do not survive a restart.
 func RestoreService(s ServiceSnapshot, now time.Duration) *Entry {
-	h := &Entry{received: &s.Received, serving: &s.Received, removedAt: make(map[string]time.Duration, len(s.Removed)), nackReason: s.NackReason, highWater: s.HighWater}
-	for _, id := range s.Removed {
+	h := &Entry{received: &s.Received, serving: &s.Received, removedAt: make(map[string]time.Duration, len(s.RemovedIDs)), nackReason: s.NackReason, highestVersions: s.HighestVersions}
+	for _, id := range s.RemovedIDs {
 		h.removedAt[id] = now
 	}
-	h.inherited = make(map[string]bool, len(s.Inherited))
-	for _, id := range s.Inherited {
-		h.inherited[id] = true
+	h.orphans = make(map[string]bool, len(s.OrphanIDs))
+	for _, id := range s.OrphanIDs {
+		h.orphans[id] = true
 	}
-	if len(s.Retained) > 0 {
-		h.retain(s.Retained)
+	if len(s.KeptEndpoints) > 0 {
+		h.keepInRotation(s.KeptEndpoints)
 	}
 	return h
 }

@@ -133,7 +133,7 @@ func TestShrinkCap_AppliesToAbsenceInNewIncarnation(t *testing.T) {
 
 func TestFence_FormerIncarnationNeedsNewerEpoch(t *testing.T) {
 	old := view.Epoch{Incarnation: "i", Number: 7, Nonce: "n"}
-	var m fence.Marks
+	var m fence.HighestEpochs
 	for _, e := range []view.Epoch{{Incarnation: "i", Number: 6, Nonce: "n"}, old, {Incarnation: "j", Number: 1, Nonce: "n"}} {
 		var err error
 		if m, _, err = m.ObserveEpoch(e, true); err != nil {

@@ -41,11 +41,11 @@ func TestShrinkCap_KeepsInheritedEndpointsWithoutFloor(t *testing.T) {
 func TestShrinkCap_DependsOnRemovalReason(t *testing.T) {
 	for reason, want := range map[view.RemovalReason]int{view.RemovedByOverride: 1, view.RemovedByHealth: 5, 0: 5, 99: 5} {
 		p := newPublisher("i", 1)
-		before, after := p.view(10, 0), p.view(1, 9)
+		oldEntry, after := p.view(10, 0), p.view(1, 9)
 		for i := 1; i < 10; i++ {
 			after.Endpoints[i].RemovalReason = reason
 		}
-		if got := applyViews(t, nil, 0, before, after).Serving().InRotation(); got != want {
+		if got := applyViews(t, nil, 0, oldEntry, after).Serving().InRotation(); got != want {
 			t.Errorf("reason %d: %d in rotation, want %d", reason, got, want)
 		}
 	}

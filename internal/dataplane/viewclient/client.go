@@ -1,5 +1,5 @@
-// Package viewclient subscribes to views (services' versioned endpoint lists) and caches them in
-// memory and on disk. It is used by the resolver, relays and gateways.
+// Package viewclient subscribes to views and caches them in memory and on disk. It is used by the
+// resolver, relays and gateways.
 package viewclient
 
 import (
@@ -44,8 +44,8 @@ type Config struct {
 	Servers []string
 	// Relays controls the use of relays that the control plane advertises.
 	Relays RelayPolicy
-	// Leader, if set, returns the address of the control-plane leader while the application is
-	// connected to it, and otherwise "". The subscription then moves from a relay to that address.
+	// Leader, if set, returns the control-plane leader's address, or "" while it is unreachable. A
+	// client that is connected to a relay moves to that address.
 	Leader func() string
 	// Forwarder, set only by relays, receives the updates to pass on to their own subscribers.
 	Forwarder Forwarder
@@ -53,9 +53,8 @@ type Config struct {
 	Dial []grpc.DialOption
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
-	// Calls, if set, returns cumulative call counts, from which the impact of an outage is reported on
-	// reconnection.
-	Calls func() (all, failed, unroutable uint64)
+	// RequestCounts, if set, returns the application's request totals, for reporting outage impact.
+	RequestCounts func() (all, failed, unroutable uint64)
 	// Jitter returns a number in [0,1). The default is random.
 	Jitter func() float64
 	// Clock must be monotonic; nil means time.Now.
@@ -72,52 +71,52 @@ type Config struct {
 	Connect func(address string, onAccept func()) (Conn, error)
 	// MaxBackoff caps the reconnect backoff. The default is 1s.
 	MaxBackoff time.Duration
-	// OnEvent, if set, is called with each event.
+	// OnEvent, if set, is called when the connection or a subscription changes.
 	OnEvent func(Event)
 }
 
 // Client keeps the views of subscribed services up to date in memory and on disk. See
 // [viewcache.Entry] for the safeguards on updates.
 type Client struct {
-	cfg       Config
-	startedAt time.Time
-	dirty     chan struct{} // requests a write to disk
-	edit      chan struct{} // signaled when subscriptions change
-	ack       chan struct{} // requests an acknowledgement
+	cfg                  Config
+	startedAt            time.Time
+	persistNeeded        chan struct{}
+	subscriptionsChanged chan struct{}
+	ackNeeded            chan struct{}
 
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
 
-	servers serverList
-	conn    connection
-	running atomic.Bool
-	lock    dirLock // used only by the flush goroutine
+	servers      serverList
+	conn         connection
+	running      atomic.Bool
+	cacheDirLock dirLock // used only by the flush goroutine
 
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
-	// it. Views cached on disk appear after Load or LoadAll.
-	Watch    viewwatch.Watch
-	delivery sync.Mutex // orders updates to Watch; taken before mu
+	// it. Views cached on disk appear after PublishCached or PublishAllCached.
+	Watch      viewwatch.Watch
+	deliveryMu sync.Mutex // orders updates to Watch; taken before mu
 
-	mu                sync.Mutex
-	desired           map[string]bool // nil until subscriptions are first set
-	entries           map[string]*serviceEntry
-	marks             upstreamMarks   // highest leader epochs seen
-	persistedMarksGen int             // the marksGen that is on disk
-	marksGen          int             // incremented when marks changes
-	pendingDelete     map[string]bool // services whose files must be deleted
-	persistErr        error
-	rejectedViews     uint64
-	changed           notify.Broadcast
-	warnings          []string
+	mu                 sync.Mutex
+	desired            map[string]bool // service names; nil until subscriptions are first set
+	entries            map[string]*serviceState
+	leader             leaderRecord    // highest epochs seen, and the region
+	persistedLeaderSeq int             // the value of leaderSeq that is on disk
+	leaderSeq          int             // incremented when the epoch changes
+	pendingDelete      map[string]bool // services whose files must be deleted
+	persistErr         error
+	rejectedViews      uint64
+	statusChanged      notify.Broadcast
+	warnings           []string
 }
 
-// serviceEntry tracks the delivery, acknowledgement and persistence of one service's view.
-type serviceEntry struct {
-	undecoded     *lazyView // if set, the entries below are nil; see decodeLocked
+// serviceState tracks the delivery, acknowledgement and persistence of one service's view.
+type serviceState struct {
+	undecoded     *lazyView // file contents until first use; while set, the Entry fields are nil
 	current       *viewcache.Entry
 	persisted     *viewcache.Entry
 	applied       *viewcache.Entry // processed by all consumers
-	acked         *viewcache.Entry // on the current stream
+	acked         *viewcache.Entry // acknowledged on the current stream
 	fromDisk      *viewcache.Entry
 	rejectReason  string // set if the server rejected the subscription
 	limitExceeded bool   // the rejection was caused by a capacity limit
@@ -131,15 +130,15 @@ func Open(cfg Config) (*Client, error) {
 	}
 	cfg.setDefaults()
 	h := &Client{
-		cfg: cfg, startedAt: cfg.Clock(), dirty: make(chan struct{}, 1), edit: make(chan struct{}, 1), ack: make(chan struct{}, 1),
-		entries: map[string]*serviceEntry{}, pendingDelete: map[string]bool{},
+		cfg: cfg, startedAt: cfg.Clock(), persistNeeded: make(chan struct{}, 1), subscriptionsChanged: make(chan struct{}, 1), ackNeeded: make(chan struct{}, 1),
+		entries: map[string]*serviceState{}, pendingDelete: map[string]bool{},
 	}
-	h.servers = serverList{cfg: &h.cfg, dirty: h.dirty, failed: map[string]bool{}}
-	h.conn = connection{cfg: &h.cfg, changed: &h.changed}
+	h.servers = serverList{cfg: &h.cfg, persistNeeded: h.persistNeeded, failed: map[string]bool{}}
+	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		h.warnLocked("cannot create the endpoint cache directory: " + err.Error())
 	}
-	h.load()
+	h.loadCacheFiles()
 	return h, nil
 }
 
@@ -171,7 +170,7 @@ func (c *Config) setDefaults() {
 
 // View returns the cached view to route by, or nil. It never waits for the control plane.
 func (c *Client) View(service string) *view.Service {
-	_, cached := c.newest(service)
+	_, cached := c.lookupService(service)
 	return cached.Serving()
 }
 
@@ -183,13 +182,13 @@ func (c *Client) Has(service string) bool {
 	return x != nil && !x.hasNoView()
 }
 
-func (x *serviceEntry) hasNoView() bool { return x.current == nil && x.undecoded == nil }
+func (x *serviceState) hasNoView() bool { return x.current == nil && x.undecoded == nil }
 
 // SetSubscriptions replaces the subscriptions and deletes all other views from memory and disk. Until
 // it is called, all persisted views are retained.
 func (c *Client) SetSubscriptions(services []string) {
 	var dropped []string
-	defer func() { c.Load(dropped...) }() // after unlocking
+	defer func() { c.PublishCached(dropped...) }() // after unlocking
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	desired := make(map[string]bool, len(services))
@@ -214,18 +213,18 @@ func (c *Client) Subscribe(services ...string) {
 
 // Unsubscribe removes subscriptions and deletes their views from memory and disk.
 func (c *Client) Unsubscribe(services ...string) {
-	defer c.Load(services...) // after unlocking
+	defer c.PublishCached(services...) // after unlocking
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range services {
 		c.unsubscribeLocked(s)
 	}
-	notify.Signal(c.edit)
-	notify.Signal(c.dirty)
+	notify.Signal(c.subscriptionsChanged)
+	notify.Signal(c.persistNeeded)
 }
 
-// UnsubscribeUnresolved unsubscribes from the given services that have no view, and returns them.
-func (c *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
+// UnsubscribeUncached unsubscribes from the given services that have no cached view, and lists them.
+func (c *Client) UnsubscribeUncached(services ...string) (dropped []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range services {
@@ -234,8 +233,8 @@ func (c *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
 			dropped = append(dropped, s)
 		}
 	}
-	notify.Signal(c.edit)
-	notify.Signal(c.dirty)
+	notify.Signal(c.subscriptionsChanged)
+	notify.Signal(c.persistNeeded)
 	return dropped
 }
 
@@ -245,12 +244,12 @@ func (c *Client) subscribeLocked(services []string) {
 	}
 	for _, s := range services {
 		if c.desired[s] = true; c.entries[s] == nil {
-			c.entries[s] = &serviceEntry{}
+			c.entries[s] = &serviceState{}
 			delete(c.pendingDelete, s)
 		}
 	}
-	notify.Signal(c.edit)
-	notify.Signal(c.dirty)
+	notify.Signal(c.subscriptionsChanged)
+	notify.Signal(c.persistNeeded)
 }
 
 func (c *Client) unsubscribeLocked(service string) {
@@ -260,28 +259,28 @@ func (c *Client) unsubscribeLocked(service string) {
 	}
 }
 
-// OnChange calls f with each cached endpoint list and every later update, until cancel is called. It
-// returns once f has processed the cached ones. cancel does not wait for a call in progress.
+// OnChange calls f with each cached view and every later update, until cancel is called. It returns
+// once f has processed the cached views. cancel does not wait for a call in progress.
 func (c *Client) OnChange(f func(*view.Service)) (cancel func()) {
 	q := c.Watch.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
 		c.Panics.Catch("applying a view", func() { f(v) })
 	}})
-	c.LoadAll()
+	c.PublishAllCached()
 	q.AwaitInitial()
 	return q.Close
 }
 
-// LoadAll publishes every cached endpoint list to the consumers of c.Watch.
-func (c *Client) LoadAll() {
+// PublishAllCached publishes every cached view to the consumers of c.Watch.
+func (c *Client) PublishAllCached() {
 	c.mu.Lock()
 	services := slices.Sorted(maps.Keys(c.entries))
 	c.mu.Unlock()
-	c.Load(services...)
+	c.PublishCached(services...)
 }
 
-// Load publishes the cached endpoint lists of services to the consumers of c.Watch. A service with no
-// cached list is removed from c.Watch.
-func (c *Client) Load(services ...string) {
+// PublishCached publishes the cached views of services to the consumers of c.Watch. A service with no
+// cached view is removed from c.Watch.
+func (c *Client) PublishCached(services ...string) {
 	for _, service := range services {
 		c.deliver(service, viewdiff.Adds)
 	}
@@ -289,27 +288,27 @@ func (c *Client) Load(services ...string) {
 
 // deliver publishes a service's cached view to Watch, and acknowledges it once it is processed.
 func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
-	c.delivery.Lock()
-	defer c.delivery.Unlock()
-	x, cached := c.newest(service)
+	c.deliveryMu.Lock()
+	defer c.deliveryMu.Unlock()
+	x, cached := c.lookupService(service)
 	if cached == nil {
 		c.Watch.Forget(service)
 		return
 	}
 	// A slow consumer delays neither persistence nor callers that wait for a first view.
-	notify.Signal(c.dirty)
-	defer c.changed.Notify()
+	notify.Signal(c.persistNeeded)
+	defer c.statusChanged.Notify()
 	c.Watch.Deliver(cached.Serving(), kind, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		x.applied = cached
-		c.changed.Notify()
-		notify.Signal(c.ack)
+		c.statusChanged.Notify()
+		notify.Signal(c.ackNeeded)
 	})
 }
 
-// newest returns a service's cache entry and its current view, decoding it on first use.
-func (c *Client) newest(service string) (*serviceEntry, *viewcache.Entry) {
+// lookupService returns a service's delivery state and its current cache entry. Either may be nil.
+func (c *Client) lookupService(service string) (*serviceState, *viewcache.Entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	x := c.entries[service]
@@ -330,34 +329,34 @@ func (c *Client) Run(ctx context.Context) error {
 	defer func() { // deferred so that Run can be restarted after a callback panics
 		stop()
 		flusher.Wait()
-		c.lock.release()
+		c.cacheDirLock.release()
 		c.running.Store(false)
 	}()
 	flusher.Go(func() {
-		c.Panics.Restart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
+		c.Panics.RunWithRestart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.persistNeeded, c.persist) })
 	})
-	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, Session: c.safeSession, OnDisconnect: c.onDisconnect, Spread: c.servers.reconnectJitter}
+	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, RunStream: c.runStreamSafely, OnDisconnect: c.onDisconnect, JitterWindow: c.servers.reconnectJitter}
 	l.Run(ctx)
 	return nil
 }
 
-// observeEpoch records the server's epoch (leader term) and region, and fails for an outdated leader.
-// authenticated reports whether the connection to the server is trusted.
+// observeEpoch records the server's epoch and region, and fails if the server is an outdated leader.
+// authenticated means that the connection to the server is trusted.
 func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	marks, foreign, err := c.marks.ObserveEpoch(e, authenticated)
+	marks, foreign, err := c.leader.ObserveEpoch(e, authenticated)
 	if err != nil {
 		return err
 	}
 	if foreign {
 		c.warnLocked("the control plane's database was replaced: epoch " + e.String())
 	}
-	if c.marks.Last() != e {
-		c.marksGen++
-		notify.Signal(c.dirty)
+	if c.leader.Last() != e {
+		c.leaderSeq++
+		notify.Signal(c.persistNeeded)
 	}
-	c.marks = upstreamMarks{marks, region}
+	c.leader = leaderRecord{marks, region}
 	return nil
 }
 
@@ -401,7 +400,7 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 // Forwarder connects a relay to its upstream stream. No method is called concurrently with itself,
 // and only OnConnect may block.
 type Forwarder interface {
-	// OnWelcome is called with the epoch (leader term) and region of the views that follow.
+	// OnWelcome is called with the epoch and region of the views that follow.
 	OnWelcome(e view.Epoch, region string)
 	// OnView is called with each view as received, before it is acknowledged.
 	OnView(v *view.Service, c viewdiff.Change)
@@ -409,8 +408,8 @@ type Forwarder interface {
 	OnMessage(m *pb.SubscribeResponse)
 	// Ready returns a channel that is signaled when Next may have a message.
 	Ready() <-chan struct{}
-	// Next returns the next message to send, or nil. first is true on a new stream.
-	Next(first bool) *pb.SubscribeRequest
+	// Next returns the next message to send, or nil. newStream is set on a stream's first call.
+	Next(newStream bool) *pb.SubscribeRequest
 	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
 	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
 }

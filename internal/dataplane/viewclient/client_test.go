@@ -46,7 +46,7 @@ func startServer(t *testing.T, address string, e view.Epoch) *testServer {
 		name, err := nameOf(ctx)
 		return "gateway", name, err
 	}})
-	p.Views.Begin(e)
+	p.Views.BeginTerm(e)
 	g := grpc.NewServer()
 	p.Register(g)
 	done := make(chan error, 1)

@@ -13,22 +13,22 @@ import (
 
 // connection tracks whether a server is connected, and when the control plane was last seen.
 type connection struct {
-	cfg     *Config
-	changed *notify.Broadcast
+	cfg           *Config
+	statusChanged *notify.Broadcast
 
-	mu        sync.Mutex
-	connected string    // the server's address; empty while disconnected
-	lastSeen  time.Time // last contact with the control plane, directly or through a relay
-	outageLog logthrottle.Throttle
-	outage    *outageStart  // nil unless an accepted stream has ended
-	shed      time.Duration // the server's delay of non-urgent changes under overload
+	mu            sync.Mutex
+	serverAddr    string    // empty while disconnected
+	lastSeen      time.Time // last contact with the control plane, directly or through a relay
+	outageLog     logthrottle.Throttle
+	outage        *outageStart  // set from the loss of a connection until the next one
+	overloadDelay time.Duration // how long the overloaded server delays non-urgent changes
 }
 
 // status returns the fields of Status that describe the connection.
 func (c *connection) status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := Status{Connected: c.connected != "", Server: c.connected, Shed: c.shed}
+	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr, Shed: c.overloadDelay}
 	if !c.lastSeen.IsZero() {
 		s.Age = max(0, c.cfg.Clock().Sub(c.lastSeen))
 	}
@@ -37,8 +37,8 @@ func (c *connection) status() Status {
 
 // outageStart records when the connection was lost, and the application's request totals then.
 type outageStart struct {
-	at                      time.Time
-	all, failed, unroutable uint64
+	at                        time.Time
+	total, failed, unroutable uint64
 }
 
 // outageReport returns how long the client has been disconnected, and how many requests the
@@ -46,58 +46,58 @@ type outageStart struct {
 func (c *connection) outageReport() *pb.OutageReport {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.outage == nil || c.cfg.Calls == nil {
+	if c.outage == nil || c.cfg.RequestCounts == nil {
 		return nil
 	}
 	out := &pb.OutageReport{DurationMs: uint64(max(0, c.cfg.Clock().Sub(c.outage.at).Milliseconds()))}
-	all, failed, unroutable := c.cfg.Calls()
-	out.Calls, out.Failed, out.Unroutable = all-c.outage.all, failed-c.outage.failed, unroutable-c.outage.unroutable
+	all, failed, unroutable := c.cfg.RequestCounts()
+	out.Calls, out.Failed, out.Unroutable = all-c.outage.total, failed-c.outage.failed, unroutable-c.outage.unroutable
 	return out
 }
 
-// setShedWindow records how long the overloaded server delays non-urgent changes.
-func (c *connection) setShedWindow(window time.Duration) {
+// setOverloadDelay records how long the overloaded server delays non-urgent changes.
+func (c *connection) setOverloadDelay(delay time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.shed != window {
-		c.shed = window
-		c.changed.Notify()
+	if c.overloadDelay != delay {
+		c.overloadDelay = delay
+		c.statusChanged.Notify()
 	}
 }
 
-// markSeen records that the control plane was last heard from at now minus ago. ago is zero unless
-// the server is a relay that has itself lost contact with the control plane.
-func (c *connection) markSeen(ago time.Duration) {
+// recordContact sets the time of the last contact with the control plane to now minus age. age is
+// zero unless the server is a relay that has itself lost contact.
+func (c *connection) recordContact(age time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastSeen = c.cfg.Clock().Add(-max(0, ago))
+	c.lastSeen = c.cfg.Clock().Add(-max(0, age))
 }
 
 func (c *connection) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.connected, c.outage = address, nil
+	c.serverAddr, c.outage = address, nil
 	c.cfg.OnEvent(Event{Kind: Connected, Server: address})
-	c.cfg.Log.Info("connected for endpoint updates", "server", address, "downtime", c.outageLog.Recovered(c.cfg.Clock()).Round(time.Millisecond))
-	c.changed.Notify()
+	c.cfg.Log.Info("connected for endpoint updates", "server", address, "downtime", c.outageLog.RecordSuccess(c.cfg.Clock()).Round(time.Millisecond))
+	c.statusChanged.Notify()
 }
 
 func (c *connection) onDisconnect(ctx context.Context, address string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.connected != "" {
-		c.connected = ""
+	if c.serverAddr != "" {
+		c.serverAddr = ""
 		c.outage = &outageStart{at: c.cfg.Clock()}
-		if c.cfg.Calls != nil {
-			c.outage.all, c.outage.failed, c.outage.unroutable = c.cfg.Calls()
+		if c.cfg.RequestCounts != nil {
+			c.outage.total, c.outage.failed, c.outage.unroutable = c.cfg.RequestCounts()
 		}
-		c.changed.Notify()
+		c.statusChanged.Notify()
 		c.cfg.OnEvent(Event{Kind: Disconnected, Server: address, Reason: fmt.Sprint(err)})
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	if now := c.cfg.Clock(); c.outageLog.Failed(now) {
+	if now := c.cfg.Clock(); c.outageLog.RecordFailure(now) {
 		c.cfg.Log.Info("not receiving endpoint updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 }

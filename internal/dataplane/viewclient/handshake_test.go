@@ -39,7 +39,7 @@ func newCredentials(t *testing.T) (control, caller credentials.TransportCredenti
 		}
 		return k
 	}
-	return keys(identity.Control).RoleCredentials(identity.ServerOptions{}), identity.ClientCredentials(keys(identity.Caller), identity.Control)
+	return keys(identity.Control).TLSServerCredentials(identity.ServerOptions{}), identity.ClientCredentials(keys(identity.Caller), identity.Control)
 }
 
 // slowHandshake blocks server handshakes until release is closed.
@@ -61,7 +61,7 @@ func (b slowHandshake) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthIn
 func startTLSServer(t *testing.T, address string, creds credentials.TransportCredentials) (s *viewstream.Server, stop func()) {
 	t.Helper()
 	s = viewstream.New(viewstream.Config{Unlimited: true, Peer: func(context.Context) (role, name string, err error) { return "caller", "x", nil }})
-	s.Views.Begin(leader)
+	s.Views.BeginTerm(leader)
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -103,9 +103,9 @@ func TestClient_DoesNotRedialDuringSlowHandshake(t *testing.T) {
 	}
 	all := func(desc string) {
 		t.Helper()
-		for end := time.Now().Add(time.Minute); s.Connected() < n; time.Sleep(5 * time.Millisecond) {
+		for end := time.Now().Add(time.Minute); s.SubscriberCount() < n; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%s: %d of %d", desc, s.Connected(), n)
+				t.Fatalf("%s: %d of %d", desc, s.SubscriberCount(), n)
 			}
 		}
 	}

@@ -21,40 +21,38 @@ import (
 )
 
 const (
-	viewSuffix = ".view"
-	marksName  = "marks"
-	relaysName = "relays"
+	viewFileSuffix = ".view"
+	leaderFileName = "marks"
+	relaysFileName = "relays"
 )
 
 var (
 	relaysFile = cachefile.Format{Magic: "fairlead-relays", Description: "the relay list", Version: 1}
-	marksFile  = cachefile.Format{Magic: "fairlead-marks", Description: "the record of the latest known leader", Version: 2}
+	leaderFile = cachefile.Format{Magic: "fairlead-marks", Description: "the record of the latest known leader", Version: 2}
 	viewFile   = cachefile.Format{
 		Magic: "fairlead-view", Description: "the view", Version: 3, Marshal: marshalView, Unmarshal: unmarshalView,
 	}
 )
 
-// upstreamMarks is what the client persists about the control plane: the highest epochs (leader
-// terms) seen, to reject old leaders, and the region, which a relay needs to serve from its cache.
-type upstreamMarks struct {
-	fence.Marks `json:"marks"`
-	Region      string `json:"region,omitempty"`
+// leaderRecord is what the client persists about the control plane. The highest epochs seen let it
+// reject old leaders. The region lets a relay serve from its cache.
+type leaderRecord struct {
+	fence.HighestEpochs `json:"marks"`
+	Region              string `json:"region,omitempty"`
 }
 
-// viewPath returns the path of a service's cache file.
-func viewPath(dir, service string) string {
-	return filepath.Join(dir, url.PathEscape(service)+viewSuffix)
+func viewFilePath(dir, service string) string {
+	return filepath.Join(dir, url.PathEscape(service)+viewFileSuffix)
 }
 
-// load reads all cache files.
-func (c *Client) load() {
+func (c *Client) loadCacheFiles() {
 	entries, err := os.ReadDir(c.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.warnLocked("cannot read the endpoint cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
-		name, ok := strings.CutSuffix(e.Name(), viewSuffix)
+		name, ok := strings.CutSuffix(e.Name(), viewFileSuffix)
 		if service, err := url.PathUnescape(name); ok && err == nil {
 			services = append(services, service)
 		}
@@ -62,8 +60,8 @@ func (c *Client) load() {
 	for i, f := range readViews(c.cfg.Dir, services) {
 		c.addViewFromDisk(services[i], f)
 	}
-	got := marksFile.Load(filepath.Join(c.cfg.Dir, marksName), &c.marks)
-	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysName), &c.servers.announced).Warnings...)
+	got := leaderFile.Load(filepath.Join(c.cfg.Dir, leaderFileName), &c.leader)
+	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysFileName), &c.servers.announced).Warnings...)
 	for _, n := range notes {
 		c.warnLocked(n)
 	}
@@ -84,7 +82,7 @@ func readViews(dir string, services []string) []loadedView {
 	for range min(runtime.GOMAXPROCS(0), len(services)) {
 		readers.Go(func() {
 			for i := next.Add(1) - 1; i < int64(len(services)); i = next.Add(1) - 1 {
-				out[i].LoadResult = viewFile.Load(viewPath(dir, services[i]), &out[i].lazyView)
+				out[i].LoadResult = viewFile.Load(viewFilePath(dir, services[i]), &out[i].lazyView)
 			}
 		})
 	}
@@ -100,24 +98,24 @@ func (c *Client) addViewFromDisk(service string, f loadedView) {
 		return
 	}
 	if f.Received.Name != service || f.Received.Version.IsZero() {
-		c.warnLocked(cachefile.MoveCorrupt(viewPath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
+		c.warnLocked(cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
 		return
 	}
-	c.entries[service] = &serviceEntry{undecoded: &f.lazyView}
+	c.entries[service] = &serviceState{undecoded: &f.lazyView}
 	if f.ModTime.After(c.conn.lastSeen) {
 		c.conn.lastSeen = f.ModTime
 	}
 }
 
 // decodeLocked decodes a persisted view on first use.
-func (c *Client) decodeLocked(service string, x *serviceEntry) {
+func (c *Client) decodeLocked(service string, x *serviceState) {
 	d := x.undecoded
 	if d == nil {
 		return
 	}
 	x.undecoded = nil
 	if err := d.decode(); err != nil {
-		c.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
+		c.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
@@ -133,17 +131,17 @@ func (c *Client) persist() bool {
 		c.warnLocked(err.Error())
 	}
 	c.persistErr = err
-	c.changed.Notify()
+	c.statusChanged.Notify()
 	return err == nil
 }
 
 func (c *Client) writeCacheFiles() error {
-	if err := c.lock.acquire(c.cfg.Dir); err != nil {
+	if err := c.cacheDirLock.acquire(c.cfg.Dir); err != nil {
 		return err
 	}
 	var errs []error
 	for service, cached := range c.unpersistedViews() {
-		err := viewFile.Save(viewPath(c.cfg.Dir, service), cached.Snapshot())
+		err := viewFile.Save(viewFilePath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
 			c.markPersisted(service, cached)
 		}
@@ -177,15 +175,15 @@ func (c *Client) markPersisted(service string, cached *viewcache.Entry) {
 
 func (c *Client) persistHighestEpochs() error {
 	c.mu.Lock()
-	marks, gen, persisted := c.marks, c.marksGen, c.persistedMarksGen
+	marks, gen, persisted := c.leader, c.leaderSeq, c.persistedLeaderSeq
 	c.mu.Unlock()
 	if gen == persisted {
 		return nil
 	}
-	err := marksFile.Save(filepath.Join(c.cfg.Dir, marksName), marks)
+	err := leaderFile.Save(filepath.Join(c.cfg.Dir, leaderFileName), marks)
 	if err == nil {
 		c.mu.Lock()
-		c.persistedMarksGen = gen
+		c.persistedLeaderSeq = gen
 		c.mu.Unlock()
 	}
 	return err
@@ -197,7 +195,7 @@ func (c *Client) deleteUnsubscribedFiles() error {
 	c.mu.Unlock()
 	var errs []error
 	for _, s := range services {
-		if err := os.Remove(viewPath(c.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(viewFilePath(c.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("cannot remove the cached endpoints of %s: %w", s, err))
 			continue
 		}
@@ -215,7 +213,7 @@ func (c *Client) deleteUnsubscribedFiles() error {
 // released even if the process crashes. Readers need no lock, because files are replaced atomically.
 type dirLock struct{ file *os.File }
 
-const lockName = "lock"
+const lockFileName = "lock"
 
 // errDirInUse means that another process has locked the cache directory. It is not fatal: views are
 // still cached in memory.
@@ -225,7 +223,7 @@ func (l *dirLock) acquire(dir string) error {
 	if l.file != nil {
 		return nil
 	}
-	f, err := fsutil.OpenLocked(filepath.Join(dir, lockName), fsutil.TryLock)
+	f, err := fsutil.OpenLocked(filepath.Join(dir, lockFileName), fsutil.TryLock)
 	if errors.Is(err, fsutil.ErrLocked) {
 		err = errDirInUse
 	}

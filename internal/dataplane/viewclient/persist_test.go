@@ -48,7 +48,7 @@ func TestView_UndecodableFileIsMovedWithWarning(t *testing.T) {
 	}
 	_, body, _ := strings.Cut(string(b), "\n")
 	length, n := binary.Uvarint([]byte(body))
-	if err := os.WriteFile(path, viewFile.Frame([]byte(body[:n+int(length)]+"\xff\xff")), 0o600); err != nil {
+	if err := os.WriteFile(path, viewFile.AddHeader([]byte(body[:n+int(length)]+"\xff\xff")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	h := openFilled(t, dir)
@@ -96,7 +96,7 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 	if err := h.writeCacheFiles(); err != nil {
 		t.Fatal(err)
 	}
-	h.lock.release()
+	h.cacheDirLock.release()
 	if files, err := os.ReadDir(h.cfg.Dir); err != nil || len(files) < len(services) {
 		t.Fatalf("%d files are on disk: %v", len(files), err)
 	}

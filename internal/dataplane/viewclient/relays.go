@@ -26,8 +26,8 @@ const (
 
 // relayList holds the relay addresses and reconnect jitter that the server announced.
 type relayList struct {
-	Relays []string      `json:"relays,omitempty"`
-	Spread time.Duration `json:"spread,omitempty"`
+	Relays          []string      `json:"relays,omitempty"`
+	ReconnectJitter time.Duration `json:"spread,omitempty"`
 }
 
 const (
@@ -37,16 +37,16 @@ const (
 
 // serverList chooses the servers to connect to, and persists the relays that they announce.
 type serverList struct {
-	cfg   *Config
-	dirty chan struct{} // requests a call to persist
+	cfg           *Config
+	persistNeeded chan struct{}
 
 	mu                   sync.Mutex
 	announced, persisted relayList
 	failed               map[string]bool // addresses that have failed since the last connection
 }
 
-// record notes whether a connection attempt to address was accepted.
-func (l *serverList) record(address string, accepted bool) {
+// recordAttempt notes a failed connection to address, or clears all failures if it was accepted.
+func (l *serverList) recordAttempt(address string, accepted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failed[address] = true; accepted {
@@ -54,8 +54,8 @@ func (l *serverList) record(address string, accepted bool) {
 	}
 }
 
-// relaysFailed reports whether relays are disabled or every announced one has failed, in which case
-// the control plane should serve this client instead of redirecting it to one.
+// relaysFailed reports whether relays are disabled or all have failed. The control plane then serves
+// this client directly.
 func (l *serverList) relaysFailed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,14 +63,14 @@ func (l *serverList) relaysFailed() bool {
 	return l.cfg.Relays == RelaysNever || len(l.announced.Relays) > 0 && !untried
 }
 
-// update records the announced relays and jitter. p may be nil.
+// update records the relay list and reconnect jitter that a server announced. p may be nil.
 func (l *serverList) update(p *pb.AdmissionParams) {
 	if p == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.announced.Spread = min(max(0, p.GetSpread().AsDuration()), maxReconnectJitter)
+	l.announced.ReconnectJitter = min(max(0, p.GetSpread().AsDuration()), maxReconnectJitter)
 	l.setRelaysLocked(p.GetRelays())
 }
 
@@ -78,7 +78,7 @@ func (l *serverList) setRelaysLocked(relays []string) {
 	if relays = relays[:min(len(relays), maxRelays)]; len(relays) > 0 {
 		l.announced.Relays = slices.Clone(relays)
 	}
-	notify.Signal(l.dirty)
+	notify.Signal(l.persistNeeded)
 }
 
 // handleRejection records any alternative servers and returns the rejection as an error.
@@ -93,14 +93,14 @@ func (l *serverList) handleRejection(p *pb.StreamRejection) error {
 	return r
 }
 
-// redirectToLeader moves the client from a relay back to the control plane. It returns a redirect
-// error if the current server, address, is a relay and Config.Leader names a leader, or else nil.
-func (l *serverList) redirectToLeader(address string) error {
+// redirectToLeader returns an error that redirects the client from a relay to the leader. It returns
+// nil if currentAddr is not a relay, or if no leader is reachable.
+func (l *serverList) redirectToLeader(currentAddr string) error {
 	if l.cfg.Leader == nil {
 		return nil
 	}
 	l.mu.Lock()
-	isRelay := slices.Contains(l.announced.Relays, address)
+	isRelay := slices.Contains(l.announced.Relays, currentAddr)
 	l.mu.Unlock()
 	if !isRelay {
 		return nil
@@ -143,17 +143,17 @@ func (l *serverList) relaysByPreferenceLocked() []string {
 func (l *serverList) reconnectJitter() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.announced.Spread
+	return l.announced.ReconnectJitter
 }
 
 func (l *serverList) persist() error {
 	l.mu.Lock()
 	now, persisted := l.announced, l.persisted
 	l.mu.Unlock()
-	if now.Spread == persisted.Spread && slices.Equal(now.Relays, persisted.Relays) {
+	if now.ReconnectJitter == persisted.ReconnectJitter && slices.Equal(now.Relays, persisted.Relays) {
 		return nil
 	}
-	err := relaysFile.Save(l.cfg.Dir+"/"+relaysName, now)
+	err := relaysFile.Save(l.cfg.Dir+"/"+relaysFileName, now)
 	if err == nil {
 		l.mu.Lock()
 		l.persisted = now

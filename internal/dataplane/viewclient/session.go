@@ -37,7 +37,7 @@ type viewSession struct {
 	address     string
 	stream      pb.SubscriptionService_SubscribeClient
 	idleTimer   *time.Timer                // cancels an idle stream
-	epoch       atomic.Pointer[view.Epoch] // from the last welcome message
+	epoch       atomic.Pointer[view.Epoch] // announced by the server; nil until the handshake completes
 	region      string
 	ready       chan struct{}      // closed when the server accepts the stream
 	interval    chan time.Duration // passes the heartbeat interval to the sender
@@ -48,16 +48,16 @@ type viewSession struct {
 	applied     bool               // a view was applied on this stream
 }
 
-// safeSession calls session and converts a panic to an error.
-func (c *Client) safeSession(ctx context.Context, address string) (applied bool, err error) {
-	if c.Panics.Catch("receiving from "+address, func() { applied, err = c.session(ctx, address) }) {
+// runStreamSafely calls runStream and converts a panic to an error.
+func (c *Client) runStreamSafely(ctx context.Context, address string) (applied bool, err error) {
+	if c.Panics.Catch("receiving from "+address, func() { applied, err = c.runStream(ctx, address) }) {
 		return false, errors.New("view stream closed after a panic: " + c.Panics.Last())
 	}
 	return applied, err
 }
 
-// session runs one stream until it closes, and reports whether a view was applied.
-func (c *Client) session(parent context.Context, address string) (applied bool, err error) {
+// runStream runs one stream until it closes, and reports whether a view was applied.
+func (c *Client) runStream(parent context.Context, address string) (applied bool, err error) {
 	// The stream outlives parent briefly, so that it can be closed cleanly.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
 	defer cancel()
@@ -89,9 +89,9 @@ func (c *Client) session(parent context.Context, address string) (applied bool, 
 	}
 	sender.Go(func() {
 		defer cancel()
-		c.Panics.Catch("sending to "+address, func() { s.send(ctx, conn) })
+		c.Panics.Catch("sending to "+address, func() { s.sendLoop(ctx, conn) })
 	})
-	err = s.receive(ctx)
+	err = s.receiveLoop(ctx)
 	return s.applied, err
 }
 
@@ -101,8 +101,8 @@ type Conn interface {
 	Close() error
 }
 
-// dial creates a gRPC connection that calls onAccept after connecting but before the TLS handshake,
-// so that the caller can extend its timeout: redialing a busy server would only add load.
+// dial creates a gRPC connection. It calls onAccept between connecting and the TLS handshake, so that
+// the caller can extend its timeout for a server that is busy but reachable.
 func (c *Config) dial(address string, onAccept func()) (Conn, error) {
 	options := []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize))}
 	if !proxied(address) { // a custom dialer would bypass grpc-go's proxy support
@@ -133,9 +133,9 @@ func proxied(address string) bool {
 	return proxy != nil || err != nil
 }
 
-// send sends hello, then subscription changes, acknowledgements and heartbeats. The receiver reports
-// stream errors.
-func (s *viewSession) send(ctx context.Context, conn Conn) {
+// sendLoop sends the handshake, then subscription changes, acknowledgements and heartbeats.
+// receiveLoop reports stream errors.
+func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 	hello := s.client.hello()
 	if s.stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}}) != nil {
 		return
@@ -157,7 +157,7 @@ func (s *viewSession) send(ctx context.Context, conn Conn) {
 		})
 	}
 	s.client.resetAcks()
-	m := s.client.pendingEdits(s.subscribed)
+	m := s.client.takeSubscriptionEdits(s.subscribed)
 	var forwarderReady <-chan struct{}
 	if f := s.client.cfg.Forwarder; f != nil {
 		if m != nil && s.stream.Send(m) != nil {
@@ -170,10 +170,10 @@ func (s *viewSession) send(ctx context.Context, conn Conn) {
 			return
 		}
 		select {
-		case <-s.client.edit:
-			m = s.client.pendingEdits(s.subscribed)
-		case <-s.client.ack:
-			m = s.client.pendingAcks(*s.epoch.Load())
+		case <-s.client.subscriptionsChanged:
+			m = s.client.takeSubscriptionEdits(s.subscribed)
+		case <-s.client.ackNeeded:
+			m = s.client.takeAcks(*s.epoch.Load())
 		case <-forwarderReady:
 			m = s.client.cfg.Forwarder.Next(false)
 		case services := <-s.resync:
@@ -195,13 +195,13 @@ func (s *viewSession) send(ctx context.Context, conn Conn) {
 	}
 }
 
-func (s *viewSession) receive(ctx context.Context) error {
+func (s *viewSession) receiveLoop(ctx context.Context) error {
 	if _, err := s.stream.Header(); err != nil {
 		return err
 	}
 	s.idleTimer.Reset(reconnect.AdmissionTimeout)
 	start := time.Now()
-	for welcomed := false; ; {
+	for {
 		// Stay long enough to receive the relay's views, in case the leader rejects the stream.
 		if time.Since(start) > reconnect.StableAfter {
 			if err := s.client.servers.redirectToLeader(s.address); err != nil {
@@ -216,22 +216,19 @@ func (s *viewSession) receive(ctx context.Context) error {
 			s.idleTimeout = s.handleHeartbeat(b)
 		}
 		s.idleTimer.Reset(s.idleTimeout)
-		s.client.conn.markSeen(m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
+		s.client.conn.recordContact(m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
 		if f := s.client.cfg.Forwarder; f != nil {
 			f.OnMessage(m)
 		}
 		switch m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
-			if err := s.handleWelcome(m.Welcome, welcomed); err != nil {
-				return err
-			}
-			welcomed = true
+			err = s.handleWelcome(m.Welcome)
 		case *pb.SubscribeResponse_Admission:
 			s.client.servers.update(m.Admission)
 		case *pb.SubscribeResponse_Change:
-			err = s.applyChanges(ctx, welcomed, m.Change)
+			err = s.applyChanges(ctx, m.Change)
 		case *pb.SubscribeResponse_Changes:
-			err = s.applyChanges(ctx, welcomed, m.Changes.GetChanges()...)
+			err = s.applyChanges(ctx, m.Changes.GetChanges()...)
 		case *pb.SubscribeResponse_Rejected:
 			s.client.recordRejections(m.Rejected.GetServices())
 			s.retryLater(ctx, m.Rejected.GetServices())
@@ -246,7 +243,7 @@ func (s *viewSession) receive(ctx context.Context) error {
 
 // handleHeartbeat adopts the server's heartbeat interval and returns the new idle timeout.
 func (s *viewSession) handleHeartbeat(b *pb.Heartbeat) (idleTimeout time.Duration) {
-	s.client.conn.setShedWindow(time.Duration(b.GetShedMs()) * time.Millisecond)
+	s.client.conn.setOverloadDelay(time.Duration(b.GetShedMs()) * time.Millisecond)
 	next := max(reconnect.HeartbeatInterval, min(time.Duration(b.GetNextMs())*time.Millisecond, maxHeartbeatInterval))
 	select {
 	case <-s.interval: // replace an unread value
@@ -256,9 +253,10 @@ func (s *viewSession) handleHeartbeat(b *pb.Heartbeat) (idleTimeout time.Duratio
 	return max(reconnect.IdleTimeout, 3*next)
 }
 
-// handleWelcome adopts the epoch (leader term), region and relay list in the server's welcome.
-// repeated means that it is not the stream's first: a relay sends another when the leader changes.
-func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome, repeated bool) error {
+// handleWelcome adopts the epoch, region and relay list in the server's handshake reply. A relay
+// sends that message again when the leader changes.
+func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome) error {
+	repeated := s.epoch.Load() != nil
 	p, ok := peer.FromContext(s.stream.Context())
 	e := wire.Epoch(w.GetEpoch())
 	if repeated && e.Incarnation == "" {
@@ -281,11 +279,11 @@ func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome, repeated bool) error
 	return nil
 }
 
-func (s *viewSession) applyChanges(ctx context.Context, welcomed bool, all ...*pb.ViewChange) error {
-	if !welcomed {
+func (s *viewSession) applyChanges(ctx context.Context, changes ...*pb.ViewChange) error {
+	if s.epoch.Load() == nil {
 		return errors.New("protocol error: received a view before the welcome message")
 	}
-	for _, c := range all {
+	for _, c := range changes {
 		if err := s.applyChange(ctx, c); err != nil {
 			return err
 		}
@@ -307,12 +305,12 @@ func (s *viewSession) applyChange(ctx context.Context, p *pb.ViewChange) error {
 	case c.Full() || !errors.Is(err, viewdiff.ErrBase) && !errors.Is(err, viewdiff.ErrDigest):
 		return err
 	}
-	s.requestFull(ctx, c.Service)
+	s.requestFullViews(ctx, c.Service)
 	return nil
 }
 
-// requestFull has the sending goroutine ask for the services' complete views instead of deltas.
-func (s *viewSession) requestFull(ctx context.Context, services ...string) {
+// requestFullViews has the sending goroutine ask for complete views of services instead of deltas.
+func (s *viewSession) requestFullViews(ctx context.Context, services ...string) {
 	select {
 	case s.resync <- services:
 	case <-ctx.Done():
@@ -321,16 +319,16 @@ func (s *viewSession) requestFull(ctx context.Context, services ...string) {
 
 // retryLater resubscribes to services rejected by a capacity limit, after one to two times the
 // server's retry delay.
-func (s *viewSession) retryLater(ctx context.Context, refused []*pb.ServiceRejection) {
+func (s *viewSession) retryLater(ctx context.Context, rejections []*pb.ServiceRejection) {
 	var services []string
 	var retry time.Duration
-	for _, r := range refused {
+	for _, r := range rejections {
 		if isLimitExceeded(r) {
 			services, retry = append(services, r.GetService()), max(retry, min(r.GetRetry().AsDuration(), reconnect.MaxRetryAfter))
 		}
 	}
 	if len(services) > 0 {
-		time.AfterFunc(retry+time.Duration(s.client.cfg.Jitter()*float64(retry)), func() { s.requestFull(ctx, services...) })
+		time.AfterFunc(retry+time.Duration(s.client.cfg.Jitter()*float64(retry)), func() { s.requestFullViews(ctx, services...) })
 	}
 }
 
@@ -352,26 +350,26 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
-// pendingEdits returns a request that changes the stream's subscriptions to the ones the client
-// wants, or nil if they already match. It applies the same changes to subscribed.
-func (c *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
+// takeSubscriptionEdits returns a request that turns activeServices into the desired subscriptions,
+// or nil if they already match. It also updates activeServices.
+func (c *Client) takeSubscriptionEdits(activeServices map[string]bool) *pb.SubscribeRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.desired == nil {
 		return nil
 	}
 	e := &pb.SubscriptionEdit{}
-	for service := range subscribed {
+	for service := range activeServices {
 		if !c.desired[service] {
-			delete(subscribed, service)
+			delete(activeServices, service)
 			e.Drop = append(e.Drop, service)
 		}
 	}
 	for service := range c.desired {
-		if subscribed[service] {
+		if activeServices[service] {
 			continue
 		}
-		subscribed[service] = true
+		activeServices[service] = true
 		sub := &pb.Subscription{Service: service}
 		x := c.entries[service]
 		c.decodeLocked(service, x)
@@ -399,18 +397,18 @@ func (c *Client) resetAcks() {
 	for _, x := range c.entries {
 		x.acked = nil
 	}
-	notify.Signal(c.ack)
+	notify.Signal(c.ackNeeded)
 }
 
-// pendingAcks returns a message acknowledging the newly applied views, or nil, and marks them as
-// acknowledged. It skips views that came from a different store than the server's epoch e.
-func (c *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
+// takeAcks returns a message acknowledging the newly applied views, or nil, and records them as
+// acknowledged. It skips views whose incarnation is not serverEpoch.Incarnation.
+func (c *Client) takeAcks(serverEpoch view.Epoch) *pb.SubscribeRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := &pb.ViewsApplied{}
 	for service, x := range c.entries {
 		t := x.applied.Received()
-		if t == nil || x.applied == x.acked || t.Version.Incarnation != e.Incarnation {
+		if t == nil || x.applied == x.acked || t.Version.Incarnation != serverEpoch.Incarnation {
 			continue
 		}
 		x.acked = x.applied
@@ -438,7 +436,7 @@ func (c *Client) recordRejections(services []*pb.ServiceRejection) {
 
 // onDisconnect records the end of a stream, and warns if the server violated the protocol.
 func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
-	c.servers.record(address, c.Connected())
+	c.servers.recordAttempt(address, c.Connected())
 	if c.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
 		return
 	}
@@ -449,8 +447,8 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	}
 }
 
-// hello returns the stream's first message. It identifies the client and says whether its cache is
-// empty, which gives it priority under the server's connection rate limit.
+// hello returns the stream's first message, which identifies the client. A client that reports an
+// empty cache has priority under the server's connection rate limit.
 func (c *Client) hello() *pb.SubscribeHello {
 	outage := c.conn.outageReport()
 	c.mu.Lock()

@@ -14,8 +14,8 @@ type Status struct {
 	// Connected reports whether Server has accepted the stream.
 	Connected bool
 	Server    string
-	// Age is the time since the last contact with the control plane or, before the first, since the
-	// newest file was written. It is zero if there is neither.
+	// Age is the time since the last contact with the control plane. Until the first contact, it is the
+	// age of the newest cached view file, or zero without one.
 	Age time.Duration
 	// Views is sorted by service.
 	Views []ViewStatus
@@ -73,7 +73,7 @@ func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 	return v, s.Age, s.Connected
 }
 
-func (x *serviceEntry) status(service string) ViewStatus {
+func (x *serviceState) status(service string) ViewStatus {
 	v := ViewStatus{Service: service, NackReason: x.current.NackReason(), RejectReason: x.rejectReason, LimitExceeded: x.limitExceeded}
 	if d := x.undecoded; d != nil {
 		v.Version, v.PersistedVersion, v.Source, v.NackReason = d.Received.Version, d.Received.Version, cachefile.SourceDisk, d.NackReason
@@ -98,8 +98,8 @@ func (c *Client) Warn(text string) {
 	c.warnLocked(text)
 }
 
-// Changed returns a channel that is closed when Status, except Age, next changes.
-func (c *Client) Changed() <-chan struct{} { return c.changed.Wait() }
+// Changed returns a channel that is closed when any Status field other than Age next changes.
+func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }
 
 func (c *Client) warnLocked(text string) {
 	if n := len(c.warnings); n > 0 && c.warnings[n-1] == text {
@@ -108,13 +108,13 @@ func (c *Client) warnLocked(text string) {
 	c.cfg.Log.Warn(text, "subscriber", c.cfg.Name)
 	c.warnings = append(c.warnings, text)
 	c.warnings = c.warnings[max(0, len(c.warnings)-maxWarnings):]
-	c.changed.Notify()
+	c.statusChanged.Notify()
 }
 
 const maxWarnings = 16
 
-// Kinds of [Event]. A view is a service's endpoint list. ViewGuarded means that an update removed too
-// many endpoints, so the client kept using some of them.
+// Kinds of [Event]. ViewGuarded means that an update removed too many endpoints, so the client kept
+// using some of them.
 const (
 	Connected            = "connected"
 	Disconnected         = "disconnected"
@@ -130,31 +130,31 @@ type Event struct {
 	Version                       view.Version
 }
 
-// Epoch returns the leader's epoch (its term) as last received, or as read from disk at startup.
+// Epoch returns the leader's epoch as last received, or as read from disk at startup.
 func (c *Client) Epoch() view.Epoch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.marks.Last()
+	return c.leader.Last()
 }
 
 // Region returns the region name that a server last reported, or that was read from disk.
 func (c *Client) Region() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.marks.Region
+	return c.leader.Region
 }
 
 // Received returns a service's view as the server sent it, or nil.
 func (c *Client) Received(service string) *view.Service {
-	_, cached := c.newest(service)
+	_, cached := c.lookupService(service)
 	return cached.Received()
 }
 
 // Connected reports whether the control plane or a relay has accepted the stream.
 func (c *Client) Connected() bool { return c.conn.status().Connected }
 
-// Age returns the time since the last contact with the control plane, or zero while connected.
-func (c *Client) Age() time.Duration {
+// DisconnectedFor returns the time since the last control-plane contact, or zero while connected.
+func (c *Client) DisconnectedFor() time.Duration {
 	if s := c.conn.status(); !s.Connected {
 		return s.Age
 	}

@@ -39,9 +39,9 @@ func fullSnapshot(t testing.TB) viewcache.ServiceSnapshot {
 	s.Received.Epoch = view.Epoch{Incarnation: "i", Number: 1}
 	s.Received.Name, s.Received.Version = "a/b", view.Version{Region: "r", Incarnation: "i", Epoch: 1, Counter: 2}
 	s.Received.Zones = []view.ZoneStatus{{Group: "g", DegradedConfidence: true, Counted: 3, InRotation: 1}}
-	s.Retained = []view.Endpoint{{ID: "kept", Weight: 1000}}
-	s.NackReason, s.HighWater = "because", []view.Version{s.Received.Version}
-	viewdiff.Seal(&s.Received, nil)
+	s.KeptEndpoints = []view.Endpoint{{ID: "kept", Weight: 1000}}
+	s.NackReason, s.HighestVersions = "because", []view.Version{s.Received.Version}
+	viewdiff.StoreDigest(&s.Received, nil)
 	return s
 }
 

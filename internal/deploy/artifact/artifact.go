@@ -31,23 +31,23 @@ type Store struct {
 	Now     func() time.Time
 	// MaxSize limits one artifact, in bytes.
 	MaxSize int64
-	// MaxTotal is the total size above which unreferenced artifacts are collected before their
+	// MaxTotalSize is the total, in bytes, above which unreferenced artifacts are deleted before their
 	// grace period ends. Zero means no limit.
-	MaxTotal int64
+	MaxTotalSize int64
 
-	collecting sync.RWMutex // held for writing by Collect
-	requested  sync.Map     // digest to the time.Time of the last Has or Put
+	gcMu          sync.RWMutex // held for writing by Collect
+	lastRequested sync.Map     // digest to the time.Time of the last Has or Put
 }
 
-// Pin prevents the deletion of unused artifacts until release is called. Call it before Check, and
-// release it once the record that refers to the artifact is committed.
-func (s *Store) Pin() (release func()) {
-	s.collecting.RLock()
-	return s.collecting.RUnlock
+// PauseGC prevents the deletion of artifacts until resume is called. Call it before CheckUploaded,
+// and resume once the record that refers to the artifact is committed.
+func (s *Store) PauseGC() (resume func()) {
+	s.gcMu.RLock()
+	return s.gcMu.RUnlock
 }
 
-// Check returns an error unless an artifact with the digest is stored. An empty digest is accepted.
-func (s *Store) Check(ctx context.Context, digest string) error {
+// CheckUploaded returns an error unless the artifact is stored. An empty digest is accepted.
+func (s *Store) CheckUploaded(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
 	}
@@ -64,13 +64,13 @@ func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 	if err := service.CheckDigest(digest); err != nil {
 		return false, err
 	}
-	defer s.Pin()()
+	defer s.PauseGC()()
 	_, err := s.Bucket.Stat(ctx, BlobName(digest))
 	if errors.Is(err, bucket.ErrNotFound) {
 		return false, nil
 	}
 	if err == nil {
-		s.requested.Store(digest, s.Now())
+		s.lastRequested.Store(digest, s.Now())
 	}
 	return err == nil, err
 }
@@ -83,8 +83,8 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 	if size < 0 || size > s.MaxSize {
 		return errcode.New(errcode.Invalid, "", "invalid artifact size: %d bytes (maximum %d)", size, s.MaxSize)
 	}
-	s.requested.Store(digest, s.Now())
-	in := &verifier{content: content, digest: digest, remaining: size, sum: sha256.New()}
+	s.lastRequested.Store(digest, s.Now())
+	in := &verifyingReader{content: content, digest: digest, remaining: size, sum: sha256.New()}
 	_, err := s.Bucket.Put(ctx, BlobName(digest), in, true)
 	if err != nil {
 		// An HTTP/1.1 client may never read a response that precedes the end of its request.
@@ -96,16 +96,16 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 	return err
 }
 
-// verifier returns an error instead of io.EOF on a size or digest mismatch, which makes the bucket
-// discard the upload.
-type verifier struct {
+// verifyingReader returns an error instead of io.EOF on a size or digest mismatch, which makes the
+// bucket discard the upload.
+type verifyingReader struct {
 	content   io.Reader
 	digest    string
 	remaining int64 // bytes still expected
 	sum       hash.Hash
 }
 
-func (v *verifier) Read(p []byte) (int, error) {
+func (v *verifyingReader) Read(p []byte) (int, error) {
 	const hint = "the file may have changed during the upload; deploy again once it is fully written"
 	n, err := v.content.Read(p)
 	v.sum.Write(p[:n])
@@ -123,7 +123,7 @@ func (v *verifier) Read(p []byte) (int, error) {
 	return n, io.EOF
 }
 
-// Authorize allows a host to download an artifact only if it is assigned a revision that uses it.
+// Authorize returns an error unless host is assigned a revision that uses the artifact.
 func (s *Store) Authorize(ctx context.Context, host, digest string) error {
 	if err := service.CheckDigest(digest); err != nil {
 		return err

@@ -15,28 +15,29 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Garbage collection limits. Grace is how long an unreferenced artifact is normally retained.
+// Garbage collection limits. GracePeriod is how long an unreferenced artifact is normally kept after
+// it was last uploaded or requested.
 const (
-	Grace = 10 * time.Minute
-	// minGrace applies even above MaxTotal, so that a new upload survives until a deploy refers to it.
-	minGrace     = time.Minute
-	maxDeletions = 100
+	GracePeriod = 10 * time.Minute
+	// minGracePeriod applies even when storage is full, so that an upload survives until its deploy.
+	minGracePeriod     = time.Minute
+	maxDeletionsPerRun = 100
 )
 
 // CollectResult summarizes one garbage collection run.
 type CollectResult struct {
-	Deleted int   // artifacts
-	Freed   int64 // bytes
-	Early   int   // artifacts deleted within their grace period because of MaxTotal
-	Stored  int64 // bytes remaining
+	Deleted        int // artifacts
+	FreedBytes     int64
+	DeletedEarly   int // artifacts deleted within their grace period because storage was full
+	RemainingBytes int64
 }
 
-// Collect deletes up to maxDeletions unreferenced artifacts that were not uploaded or requested
-// within grace. While the total size exceeds MaxTotal, it also deletes newer unreferenced ones,
-// oldest first. It deletes nothing if a record that could refer to an artifact is unreadable.
-func (s *Store) Collect(ctx context.Context, grace time.Duration) (CollectResult, error) {
-	s.collecting.Lock()
-	defer s.collecting.Unlock()
+// Collect deletes up to maxDeletionsPerRun unreferenced artifacts that were not uploaded or requested
+// within gracePeriod. While storage exceeds MaxTotalSize, it also deletes newer unreferenced ones,
+// oldest first. It deletes nothing if any service or revision record is unreadable.
+func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (CollectResult, error) {
+	s.gcMu.Lock()
+	defer s.gcMu.Unlock()
 	var c CollectResult
 	referenced, err := s.referencedDigests(ctx)
 	if err != nil {
@@ -48,21 +49,21 @@ func (s *Store) Collect(ctx context.Context, grace time.Duration) (CollectResult
 	}
 	slices.SortStableFunc(blobs, func(x, y bucket.Info) int { return x.Modified.Compare(y.Modified) })
 	for _, b := range blobs {
-		c.Stored += b.Size
+		c.RemainingBytes += b.Size
 	}
 	for _, b := range blobs {
 		digest := strings.TrimPrefix(b.Name, artifactPrefix)
-		full := s.MaxTotal > 0 && c.Stored > s.MaxTotal
-		expired := s.unusedFor(b, digest, grace)
-		if c.Deleted == maxDeletions || referenced[digest] || !expired && !(full && s.unusedFor(b, digest, minGrace)) {
+		full := s.MaxTotalSize > 0 && c.RemainingBytes > s.MaxTotalSize
+		expired := s.expireIfIdle(b, digest, gracePeriod)
+		if c.Deleted == maxDeletionsPerRun || referenced[digest] || !expired && !(full && s.expireIfIdle(b, digest, minGracePeriod)) {
 			continue
 		}
 		if err := s.Bucket.Delete(ctx, b.Name); err != nil {
 			return c, fmt.Errorf("cannot delete artifact %s: %w", digest, err)
 		}
-		c.Deleted, c.Freed, c.Stored = c.Deleted+1, c.Freed+b.Size, c.Stored-b.Size
+		c.Deleted, c.FreedBytes, c.RemainingBytes = c.Deleted+1, c.FreedBytes+b.Size, c.RemainingBytes-b.Size
 		if !expired {
-			c.Early++
+			c.DeletedEarly++
 		}
 	}
 	return c, nil
@@ -88,14 +89,15 @@ func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) 
 	return referenced, nil
 }
 
-// unusedFor reports whether the artifact was neither stored nor requested within d.
-func (s *Store) unusedFor(b bucket.Info, digest string, d time.Duration) bool {
-	cutoff := s.Now().Add(-d)
-	at, requested := s.requested.Load(digest)
+// expireIfIdle reports whether the artifact was neither uploaded nor requested within maxIdle. If so,
+// it forgets the time of the last request.
+func (s *Store) expireIfIdle(b bucket.Info, digest string, maxIdle time.Duration) bool {
+	cutoff := s.Now().Add(-maxIdle)
+	at, requested := s.lastRequested.Load(digest)
 	if b.Modified.After(cutoff) || requested && at.(time.Time).After(cutoff) {
 		return false
 	}
-	return !requested || s.requested.CompareAndDelete(digest, at)
+	return !requested || s.lastRequested.CompareAndDelete(digest, at)
 }
 
 // Collector runs [Store.Collect] and reports the results in logs and metrics.
@@ -106,7 +108,7 @@ type Collector struct {
 	deleted *prometheus.CounterVec
 }
 
-// NewCollector registers the collector's metrics.
+// NewCollector returns a garbage collector for s, and registers its metrics with r.
 func NewCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Collector {
 	m := Collector{
 		store: s, log: log,
@@ -122,18 +124,18 @@ func NewCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Collector 
 
 // Collect deletes unreferenced artifacts, and warns if the rest exceed the size limit.
 func (c Collector) Collect(ctx context.Context) {
-	result, err := c.store.Collect(ctx, Grace)
-	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.Early))
-	c.deleted.WithLabelValues("size").Add(float64(result.Early))
+	result, err := c.store.Collect(ctx, GracePeriod)
+	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.DeletedEarly))
+	c.deleted.WithLabelValues("size").Add(float64(result.DeletedEarly))
 	if err != nil {
 		c.log.Warn("cannot delete unreferenced artifacts", "error", err)
 		return
 	}
-	c.stored.Set(float64(result.Stored))
+	c.stored.Set(float64(result.RemainingBytes))
 	if result.Deleted > 0 {
-		c.log.Info("deleted unreferenced artifacts", "count", result.Deleted, "early", result.Early, "bytes", result.Freed, "remaining_bytes", result.Stored)
+		c.log.Info("deleted unreferenced artifacts", "count", result.Deleted, "early", result.DeletedEarly, "bytes", result.FreedBytes, "remaining_bytes", result.RemainingBytes)
 	}
-	if limit := c.store.MaxTotal; limit > 0 && result.Stored > limit {
-		c.log.Warn("artifact storage exceeds its limit; the remaining artifacts are in use or recently uploaded", "bytes", result.Stored, "limit", limit)
+	if limit := c.store.MaxTotalSize; limit > 0 && result.RemainingBytes > limit {
+		c.log.Warn("artifact storage exceeds its limit; the remaining artifacts are in use or recently uploaded", "bytes", result.RemainingBytes, "limit", limit)
 	}
 }

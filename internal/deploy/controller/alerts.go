@@ -35,7 +35,7 @@ const (
 // Alerts returns the active cluster-wide alerts, sorted by message.
 func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
 		for host, message := range t.cluster.world().UnhealthyHosts() {
 			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
@@ -56,16 +56,17 @@ func (c *Controller) ServiceAlerts(name string) []alert.Alert {
 // details holds the machine-readable fields of an alert or step result, such as "host".
 type details = map[string]string
 
-// newAlert returns an alert whose message is template with each $key replaced by that detail.
-func newAlert(reason alert.Reason, d details, template string) alert.Alert {
-	message := os.Expand(template, func(key string) string { return d[key] })
-	return alert.Alert{Reason: reason, Details: d, Message: message}
+// newAlert builds an alert from template, replacing each $key with fields[key].
+func newAlert(reason alert.Reason, fields details, template string) alert.Alert {
+	message := os.Expand(template, func(key string) string { return fields[key] })
+	return alert.Alert{Reason: reason, Details: fields, Message: message}
 }
 
 // alertSet holds the active alerts of one component and logs changes to them.
 type alertSet struct {
 	log *slog.Logger
-	// Once done is closed, replace does nothing: peers disconnect normally when leadership ends.
+	// done is closed when leadership ends. The set then ignores updates, so that the expected
+	// disconnects of hosts and gateways raise no alerts.
 	done <-chan struct{}
 
 	mu     sync.Mutex
@@ -103,7 +104,7 @@ func (s *alertSet) replace(alerts ...alert.Alert) {
 	}
 }
 
-// resolveGateway removes a gateway's alerts without waiting for the next update.
+// resolveGateway immediately clears the alerts about the named gateway.
 func (s *alertSet) resolveGateway(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,7 +118,7 @@ func (s *alertSet) list() []alert.Alert {
 }
 
 // gatewayAlerts returns alerts for unreachable gateways and for problems with their routes.
-func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
+func gatewayAlerts(cache *storeCache, w *service.World) (out []alert.Alert) {
 	orphans := map[string][]string{} // gateways by service
 	for _, g := range w.Gateways {
 		if g.Stale() {
@@ -140,7 +141,7 @@ func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 					"No instances are stopped until it has reloaded the route table."))
 		}
 		for name := range g.State.Rejected {
-			if g.HasOrphanedRoute(name) && !m.snapshot(name).Desired.Exists() {
+			if g.HasOrphanedRoute(name) && !cache.snapshot(name).Desired.Exists() {
 				orphans[name] = append(orphans[name], g.Name)
 			}
 		}
@@ -156,8 +157,8 @@ func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 
 // hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
 // unreachable. termAge is the time since this replica became the leader.
-func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert.Alert, unreachable int) {
-	for _, name := range m.hostNames() {
+func hostAlerts(cache *storeCache, w *service.World, termAge time.Duration) (out []alert.Alert, unreachable int) {
+	for _, name := range cache.hostNames() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {
 			absent = min(absent, h.SinceLastSeen)
@@ -180,12 +181,12 @@ func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert
 	return out, unreachable
 }
 
-func corruptRecordAlerts(m *mirror) (out []alert.Alert) {
-	for k, problem := range m.corruptRecords() {
+func corruptRecordAlerts(cache *storeCache) (out []alert.Alert) {
+	for k, problem := range cache.corruptRecords() {
 		out = append(out, newAlert(ReasonUnreadableRecord, details{"record": k.String(), "error": problem},
 			"Store record $record cannot be read: $error."))
 	}
-	for _, s := range m.all() {
+	for _, s := range cache.serviceSnapshots() {
 		if message := s.CorruptRoutesMessage(); message != "" {
 			d := details{"record": key(service.KindRoutes, s.Service).String(), "service": s.Service}
 			out = append(out, alert.Alert{Reason: ReasonUnreadableRecord, Message: message, Details: d})

@@ -26,7 +26,7 @@ func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 				g := r.gateways.Gateway("g1")
 				revoked := func(slot string) bool {
 					route, _ := g.Table().Route("hello")
-					return route.Revokes(slot)
+					return route.IsRevoked(slot)
 				}
 
 				if cause == "lost" {

@@ -41,7 +41,9 @@ func (s staticHosts) Assign(context.Context, view.Epoch, string, service.Assignm
 
 func (s staticHosts) Stop(context.Context, view.Epoch, string, service.Stop) error { return nil }
 
-func (s staticHosts) Release(context.Context, view.Epoch, string, service.Release) error { return nil }
+func (s staticHosts) Release(context.Context, view.Epoch, string, service.ExitPermission) error {
+	return nil
+}
 
 type staticGateways struct{ *staticCluster }
 
@@ -50,7 +52,7 @@ func (s staticGateways) States() []routing.GatewayState { return s.gateways }
 func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 
 // steadyTerm returns a term with n serving services, each with 20 sagas and 100 events.
-func steadyTerm(tb testing.TB, n int) *term {
+func steadyTerm(tb testing.TB, n int) *leaderTerm {
 	tb.Helper()
 	w := &staticCluster{never: make(chan struct{}), hosts: []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
 	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: staticHosts{w}, Gateways: staticGateways{w}, Logger: slog.New(slog.DiscardHandler)})
@@ -73,14 +75,14 @@ func steadyTerm(tb testing.TB, n int) *term {
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: 1}
 		cat := service.Catalog{
-			Service: name, ObservedGeneration: 1, LastRevision: 1, Latest: rev.Name, Hosts: d.AllHostNames(),
+			Service: name, ObservedGeneration: 1, LastRevision: 1, Latest: rev.Name, HostNames: d.AllHostNames(),
 			Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100, Group: rev.Name}},
 		}
 		s := &service.Snapshot{Service: name, Revisions: []service.Doc[service.Revision]{{Value: rev, Version: 1}}}
 		add(service.KindDesired, name, d)
 		add(service.KindRevision, rev.Name, rev)
 		add(service.KindCatalog, name, cat)
-		add(service.KindRoutes, name, service.Routes{Service: name, Plan: s.PlanRoutes(cat.Traffic, cat.Hosts)})
+		add(service.KindRoutes, name, service.Routes{Service: name, Current: s.BuildRoute(cat.Traffic, cat.HostNames)})
 		for k := range 20 {
 			id := saga.Identity{Owner: name, Kind: service.WorkCollect, Subject: rev.Name, UID: fmt.Sprint(k)}
 			add(service.KindSaga, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
@@ -96,7 +98,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		add(service.KindGateway, g, service.Gateway{Name: g, Serving: v, Persisted: v})
 		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serving: v, Persisted: v})
 	}
-	t.mirror.load(docs, uint64(len(docs)))
+	t.cache.load(docs, uint64(len(docs)))
 	return t
 }
 
@@ -107,7 +109,7 @@ func BenchmarkPass(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				t.reconciler.prune()
-				t.reconciler.pass(b.Context(), t.reconciler.allServices())
+				t.reconciler.startWorkers(b.Context(), t.reconciler.allServices())
 			}
 			if len(t.reconciler.workers) > 0 {
 				b.Fatalf("%d services had work", len(t.reconciler.workers))
@@ -121,8 +123,8 @@ func BenchmarkOffer(b *testing.B) {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
 			t := steadyTerm(b, n)
 			for b.Loop() {
-				t.mirror.routesAt++
-				t.feed.offer()
+				t.cache.routesSequence++
+				t.feed.sendTable()
 			}
 		})
 	}
@@ -131,8 +133,8 @@ func BenchmarkOffer(b *testing.B) {
 func TestReconcile_IdlePassScalesLinearly(t *testing.T) {
 	few, many := steadyTerm(t, 100), steadyTerm(t, 1000)
 	// Allocations stand in for work, because they do not depend on machine speed.
-	allocs := func(tm *term) float64 {
-		return testing.AllocsPerRun(3, func() { tm.reconciler.pass(t.Context(), tm.reconciler.allServices()) })
+	allocs := func(tm *leaderTerm) float64 {
+		return testing.AllocsPerRun(3, func() { tm.reconciler.startWorkers(t.Context(), tm.reconciler.allServices()) })
 	}
 	small, large := allocs(few), allocs(many)
 	if len(many.reconciler.workers) != 0 || len(many.reconciler.problems) != 0 {
@@ -143,13 +145,13 @@ func TestReconcile_IdlePassScalesLinearly(t *testing.T) {
 	}
 }
 
-// idleTerm returns a term whose mirror follows the store, but whose controller does not run.
-func idleTerm(tb testing.TB, c *Controller) *term {
+// idleTerm returns a term whose cache follows the store, but whose controller does not run.
+func idleTerm(tb testing.TB, c *Controller) *leaderTerm {
 	started, task := make(chan struct{}), c.Task()
 	task.Run = func(context.Context, *leader.Term) { close(started) }
 	var running sync.WaitGroup
-	running.Go(func() { leader.New(leader.Config{Store: c.cfg.Store, LockIsLease: true}).Run(tb.Context(), task) })
+	running.Go(func() { leader.New(leader.Config{Store: c.cfg.Store, ExclusiveStore: true}).Run(tb.Context(), task) })
 	tb.Cleanup(running.Wait)
 	<-started
-	return c.latest.Load()
+	return c.latestTerm.Load()
 }

@@ -15,20 +15,20 @@ import (
 // cluster combines the stored lists of hosts and gateways with their live state and instance health.
 type cluster struct {
 	leadership     *leader.Term
-	mirror         *mirror
-	clocks         *clocks
+	cache          *storeCache
+	timers         *timers
 	hosts          Hosts
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
 	rollbackWindow time.Duration
 
-	termStart time.Time
+	termStart time.Time // when this replica became the leader
 }
 
 // world returns the current runtime state of the cluster.
 func (c *cluster) world() *service.World {
-	sequence := c.mirror.lastSequence()
+	sequence := c.cache.lastSequence()
 	w := &service.World{
 		Hosts:       map[string]fleet.HostState{},
 		Instances:   map[string][]fleet.Instance{},
@@ -38,20 +38,20 @@ func (c *cluster) world() *service.World {
 		Gateways:    c.knownGateways(),
 		Incarnation: c.leadership.Epoch().Incarnation,
 		Sequence:    sequence,
-		Due: func(r saga.Record) bool {
-			return c.clocks.due(r, c.mirror.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
+		RetryDue: func(r saga.Record) bool {
+			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
-		Parked:       parkedReason,
-		Unreferenced: c.clocks.unreferencedFor,
-		Stray:        c.clocks.strayFor,
-		Retired:      c.mirror.isHostRetired,
-		Revoked:      c.mirror.copyRevokedHosts(),
-		MayPick:      c.callers.MayPick,
-		Draining:     c.mirror.draining(),
-		NewExits: func(key string, all int) int {
-			return c.clocks.newExits(key, all, time.Since(c.termStart) < reportTimeout)
+		CannotResumeReason: cannotResumeReason,
+		UnusedDuration:     c.timers.unusedFor,
+		StrayDuration:      c.timers.strayFor,
+		Retired:            c.cache.isHostRetired,
+		Revoked:            c.cache.copyRevokedHosts(),
+		StaleCallers:       c.callers.StaleCallers,
+		Draining:           c.cache.drainingHosts(),
+		ExitsToRecord: func(key string, all int) int {
+			return c.timers.unrecordedExits(key, all, time.Since(c.termStart) < reportTimeout)
 		},
-		WarmExpired: func(revision string) bool { return c.clocks.warmFor(revision) >= c.rollbackWindow },
+		WarmExpired: func(revision string) bool { return c.timers.warmFor(revision) >= c.rollbackWindow },
 	}
 	w.Ejected = func(service, instance string) bool {
 		v := c.verdicts.Lookup(service, instance)
@@ -63,9 +63,9 @@ func (c *cluster) world() *service.World {
 	}
 	unhealthy := sync.OnceValue(w.UnhealthyHosts)
 	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
-	w.GatewayByHost = c.clocks.gatewaysByHost(w.Gateways)
+	w.GatewayByHost = c.timers.refreshHostContacts(w.Gateways)
 	if termAge := time.Since(c.termStart); termAge >= hostLeaseTTL {
-		for _, name := range c.mirror.hostNames() {
+		for _, name := range c.cache.hostNames() {
 			w.Expired[name] = w.GatewayByHost[name] == "" // overwritten below for hosts seen in this term
 		}
 	}
@@ -84,13 +84,13 @@ func (c *cluster) world() *service.World {
 
 // knownGateways returns the stored gateways with their current state.
 func (c *cluster) knownGateways() []service.KnownGateway {
-	return service.KnownGateways(c.mirror.gatewayRecords(), c.gateways.States(), time.Since(c.termStart))
+	return service.KnownGateways(c.cache.gatewayRecords(), c.gateways.States(), time.Since(c.termStart))
 }
 
-// unreportedHosts returns the hosts that have not told this leader which instances they run. It
-// considers every host that is known to the store or to a gateway.
+// unreportedHosts returns the hosts that have not yet sent this leader their list of instances. It
+// considers every host known to the store or a gateway, unless it has shut down or is retired.
 func (c *cluster) unreportedHosts(w *service.World) []string {
-	names := slices.AppendSeq(c.mirror.hostNames(), maps.Keys(w.GatewayByHost))
+	names := slices.AppendSeq(c.cache.hostNames(), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)

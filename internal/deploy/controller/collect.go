@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// collectSaga garbage-collects an unused revision: it stops the instances and marks it retired. For a
-// revision that is still in use, it stops only the slots marked for removal.
+// collectSaga garbage-collects a revision's unneeded instances. If the whole revision is unused, the
+// saga also marks it as retired.
 type collectSaga struct {
 	op      *operation
 	stopper *stopper
@@ -21,8 +21,8 @@ func (c *collectSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkCollect, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "stop", Do: c.stopUnusedInstances, NoUndo: "unused instances need not be restarted"},
-			{Name: "retire", Do: c.retire, NoUndo: "single atomic commit"},
+			{Name: "stop", Do: c.stopUnusedInstances, NoUndoReason: "unused instances need not be restarted"},
+			{Name: "retire", Do: c.retire, NoUndoReason: "single atomic commit"},
 		},
 	}
 }
@@ -36,11 +36,11 @@ func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) erro
 		return nil
 	}
 	if !s.Catalog.Value.KeepsRunning(name) {
-		if reason, reached := s.Reachability(c.op.world()).Revision(name); reached {
+		if reason, reached := s.Reachability(c.op.world()).MayRouteToRevision(name); reached {
 			return fmt.Errorf("cannot stop %s: %s", name, reason)
 		}
-		c.stopper.extended = routing.MaxExtension // the planner has already waited for disconnected callers
-		if err := c.stopper.stopUnrouted(ctx, r, name, "revision no longer in use"); err != nil {
+		c.stopper.extensionUsed = routing.MaxGraceExtension // the planner has already waited for disconnected callers
+		if err := c.stopper.stopIfUnused(ctx, r, name, "revision no longer in use"); err != nil {
 			return err
 		}
 		left := len(c.op.snapshot().Revision(name).Value.Leaving)
@@ -62,8 +62,8 @@ func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) erro
 	return nil
 }
 
-// retire marks the saga's revision as retired. It skips a revision that is still in use, or whose
-// failed deploy is waiting for an operator to retry, replace or abort it.
+// retire marks the saga's revision as retired. It skips a revision that is still in use, or one that
+// failed to deploy and awaits an operator's decision.
 func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	rev := s.Revision(r.Record.Subject)
@@ -77,7 +77,7 @@ func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	}
 	rev.Value.Reason = cmp.Or(rev.Value.Reason, "no longer in use")
 	rev.Value.State = service.RevisionRetired
-	r.Stage(putRevision(rev), checkDoc(service.KindCatalog, c.op.service, s.Catalog))
+	r.Stage(putRevision(rev), requireUnchanged(service.KindCatalog, c.op.service, s.Catalog))
 	r.SetText("%s is retired", rev.Value.Name)
 	r.SetDetails(details{"collected": rev.Value.Name})
 	return nil

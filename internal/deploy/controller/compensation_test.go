@@ -56,7 +56,7 @@ func TestDeploy_UndoKeepsInstancesOfStaleGateway(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
 		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: 7, mode: errorBeforeCommit}
 		cut := false
-		p.hook = func(n int, _ store.Apply) {
+		p.hook = func(n int, _ store.Transaction) {
 			if n == 6 && !cut { // the routes are acknowledged, and the catalog is written next
 				cut = true
 				r.gateways.Gateway("g2").Partition()
@@ -89,7 +89,7 @@ func TestDeploy_SupersededAfterPublication(t *testing.T) {
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stop := r.forbidOutage("hello", "g1")
-		r.gateways.Gateway("g1").Lag(3 * time.Second)
+		r.gateways.Gateway("g1").SetLag(3 * time.Second)
 		r.deploy("hello", "two")
 		r.within(10*time.Second, "the routes are published", func() bool {
 			s := r.deploySaga("hello")
@@ -108,7 +108,7 @@ type routeRejectingStore struct {
 	reject atomic.Bool
 }
 
-func (n *routeRejectingStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (n *routeRejectingStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	catalog := writes(service.KindCatalog, "hello")(a) && !writes(service.KindDesired, "")(a) && len(a.Checks) > 1
 	if n.reject.Load() && (writes(service.KindRoutes, "")(a) || catalog && writes(service.KindRevision, "hello-00002")(a)) {
 		return store.Result{}, errInjected
@@ -123,7 +123,7 @@ func TestDeploy_FailedUndoKeepsBothRevisions(t *testing.T) {
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stop := r.forbidOutage("hello", "g1")
-		r.gateways.Gateway("g1").Lag(time.Second)
+		r.gateways.Gateway("g1").SetLag(time.Second)
 		r.deploy("hello", "two")
 		r.within(10*time.Second, "the routes are published", func() bool {
 			s := r.deploySaga("hello")
@@ -168,7 +168,7 @@ func TestDeploy_ConcurrentDeploysResumeAfterCrash(t *testing.T) {
 		})
 		p := &faultStore{}
 		r.startKillable(p)
-		r.gateways.Gateway("g1").Lag(5 * time.Second)
+		r.gateways.Gateway("g1").SetLag(5 * time.Second)
 		r.deploy("s0", "r0")
 		r.within(20*time.Second, "s0 reaches the routes step", func() bool { return r.deploySaga("s0").CurrentStep() == "routes" })
 		r.deploy("s1", "r1")
@@ -179,9 +179,9 @@ func TestDeploy_ConcurrentDeploysResumeAfterCrash(t *testing.T) {
 		}
 		<-r.replicas[0].done
 		r.replicas[0].port.Close()
-		again := &faultStore{hook: func(_ int, a store.Apply) {
+		again := &faultStore{hook: func(_ int, a store.Transaction) {
 			routes, _ := get[service.Routes](r, service.KindRoutes, "s1")
-			if writes(service.KindRoutes, "s1")(a) && len(routes.Plan.Splits) > 0 && len(r.live("s1-00001")) == 0 {
+			if writes(service.KindRoutes, "s1")(a) && len(routes.Current.Splits) > 0 && len(r.live("s1-00001")) == 0 {
 				t.Error("s1 was published before it was ready")
 			}
 		}}

@@ -31,7 +31,7 @@ type Config struct {
 	Callers Callers
 	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
-	// MinReady is how long an instance must be continuously live to be ready. The default is 3s.
+	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
 	// default is 10m; a negative value disables it.
@@ -74,12 +74,13 @@ const (
 
 // Controller reconciles deployments while its replica is the leader; see [Controller.Task].
 type Controller struct {
-	cfg     Config
-	elector *leader.Elector
-	metrics *metrics
-	ids     *idGenerator
-	latest  atomic.Pointer[term] // most recent leadership term; not necessarily running
-	// restoreAlert reports a restore from backup. It is kept here, as later terms cannot detect it.
+	cfg        Config
+	elector    *leader.Elector
+	metrics    *metrics
+	ids        *idGenerator
+	latestTerm atomic.Pointer[leaderTerm] // most recent leadership term; not necessarily running
+	// restoreAlert reports that the store was restored from a backup. It outlives the leadership term,
+	// because a restore can be detected only once.
 	restoreAlert *alertSet
 }
 
@@ -109,77 +110,78 @@ func (c *Controller) Task() leader.Task {
 	return leader.Task{
 		Index: func(leadership *leader.Term) watchcache.Index {
 			t := c.newTerm(leadership)
-			c.latest.Store(t)
+			c.latestTerm.Store(t)
 			return t
 		},
-		Run: func(ctx context.Context, _ *leader.Term) { c.latest.Load().run(ctx) },
+		Run: func(ctx context.Context, _ *leader.Term) { c.latestTerm.Load().run(ctx) },
 	}
 }
 
-// current returns the state of this replica's leadership term, or nil if it is not the leader.
-func (c *Controller) current() *term {
-	if t := c.latest.Load(); t != nil && t.leadership == c.elector.Term() {
+// currentTerm returns this replica's leadership term, or nil if it is not the leader.
+func (c *Controller) currentTerm() *leaderTerm {
+	if t := c.latestTerm.Load(); t != nil && t.leadership == c.elector.Term() {
 		return t
 	}
 	return nil
 }
 
-// awaitTerm is like current, but waits briefly for an election and fails if not the leader.
-func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
+// awaitTerm returns this replica's leadership term, waiting briefly for an election if necessary. It
+// fails if the replica is not the leader.
+func (c *Controller) awaitTerm(ctx context.Context) (*leaderTerm, error) {
 	c.elector.AwaitTerm(ctx)
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		return t, nil
 	}
-	return nil, cmp.Or(ctx.Err(), c.elector.NotLeading())
+	return nil, cmp.Or(ctx.Err(), c.elector.NotLeaderError())
 }
 
 // NeedsOperator describes a problem with the service that requires manual action, or returns "".
 func (c *Controller) NeedsOperator(name string) string {
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		return t.reconciler.needsOperator(name)
 	}
 	return ""
 }
 
 // RetryAt returns when this leader will retry the saga, or zero if no retry is scheduled.
-func (c *Controller) RetryAt(id string) time.Time {
-	if t := c.current(); t != nil {
-		return t.clocks.retryTime(id)
+func (c *Controller) RetryAt(sagaID string) time.Time {
+	if t := c.currentTerm(); t != nil {
+		return t.timers.retryTime(sagaID)
 	}
 	return time.Time{}
 }
 
-// AssessHosts tells w which hosts are lost (Expired), how many instances each runs (Load) and why any
-// is unhealthy (UnhealthyReason). It does nothing unless this replica is the leader.
+// AssessHosts fills in the fields of w that describe host health and load: Expired, Load and
+// UnhealthyReason. It does nothing unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.World) {
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		own := t.cluster.world()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 	}
 }
 
-// PendingStops returns the service's planned instance stops that are waiting for clients to stop
-// using those instances. It returns nil if this replica is not the leader.
+// PendingStops lists the service's instances that will stop once clients no longer use them. It
+// returns nil if this replica is not the leader.
 func (c *Controller) PendingStops(name string) []service.PendingStop {
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		return t.stops.list(name)
 	}
 	return nil
 }
 
-// RoutingStatuses returns the routing status of every stored service and of those named in extra,
-// sorted by name. subscribers returns the clients that watch a service's endpoints. The result is nil
-// if this replica is not the leader.
-func (c *Controller) RoutingStatuses(extra []string, subscribers func(service string) routing.Subscriptions) []routing.Status {
-	t := c.current()
+// RoutingStatuses returns the routing status of all stored services and extraServices, sorted by
+// name. The subscribers callback lists the clients that watch a service's view. The result is nil if
+// this replica is not the leader.
+func (c *Controller) RoutingStatuses(extraServices []string, subscribers func(service string) routing.Subscriptions) []routing.Status {
+	t := c.currentTerm()
 	if t == nil {
 		return nil
 	}
 	all := map[string]*service.Snapshot{}
-	for _, name := range extra {
+	for _, name := range extraServices {
 		all[name] = &service.Snapshot{Service: name}
 	}
-	for _, s := range t.mirror.all() {
+	for _, s := range t.cache.serviceSnapshots() {
 		all[s.Service] = s
 	}
 	w := t.cluster.world()

@@ -20,8 +20,8 @@ func TestDefinitions_AreValid(t *testing.T) {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
-	if _, ok := j.definition(service.WorkObserve); ok {
-		t.Error("WorkObserve has a saga definition")
+	if _, ok := j.definition(service.WorkMarkApplied); ok {
+		t.Error("WorkMarkApplied has a saga definition")
 	}
 }
 

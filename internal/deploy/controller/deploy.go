@@ -29,30 +29,30 @@ func (ds *deploySaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkDeploy, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "queue", Do: ds.createRevision, NoUndo: "the revision is retained for a retry and collected later"},
+			{Name: "queue", Do: ds.createRevision, NoUndoReason: "the revision is retained for a retry and collected later"},
 			{Name: "install", Do: ds.install, Verify: ds.verifyInstalled, Undo: ds.stopRevision},
-			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndo: "undoing install stops the instances"},
-			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndo: "read-only"},
-			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.unpublish},
-			{Name: "finalize", Do: ds.finalize, NoUndo: "single atomic commit"},
+			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndoReason: "undoing install stops the instances"},
+			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndoReason: "read-only"},
+			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.restorePreviousRoutes},
+			{Name: "finalize", Do: ds.finalize, NoUndoReason: "single atomic commit"},
 		},
-		Resume:    ds.resumeDeploy,
-		OnFailure: ds.recordFailure,
-		Terminal:  service.IsReleaseFailure,
+		Resume:             ds.resumeDeploy,
+		OnFailure:          ds.recordFailure,
+		IsPermanentFailure: service.IsReleaseFailure,
 	}
 }
 
-// createRevision adds the new revision's record and number to the saga's next commit.
+// createRevision adds the new revision's record to the saga's next commit.
 func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	d := s.Desired.Value
 	rev := service.Revision{
-		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevision(ds.op.world()), Digest: s.DesiredDigest, Force: d.Force,
+		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.world()), Digest: s.DesiredDigest, Force: d.Force,
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, RestartGeneration: d.RestartGeneration,
 	}
 	r.SetText("created revision %s for generation %d", rev.Name, d.Generation)
-	if old := ds.op.subject(r); old.Exists() {
+	if old := ds.op.targetRevision(r); old.Exists() {
 		if r.Version() == 0 {
 			return fmt.Errorf("revision %s already exists", old.Value.Name)
 		}
@@ -65,17 +65,17 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
 	r.Stage(
 		putRevision(service.Doc[service.Revision]{Value: rev}), putCatalog(c),
-		checkDoc(service.KindDesired, s.Service, s.Desired),
+		requireUnchanged(service.KindDesired, s.Service, s.Desired),
 	)
 	return nil
 }
 
 // install chooses hosts for the new instances and has each check that it can run the program.
 func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
-	rev := ds.op.subject(r)
-	parts, _, err := desiredRoutes(ds.op.snapshot(), rev.Value.Name)
+	rev := ds.op.targetRevision(r)
+	shares, _, err := desiredRoutes(ds.op.snapshot(), rev.Value.Name)
 	if err == nil {
-		err = ds.handover.checkConflicts(rev.Value.Name, parts)
+		err = ds.handover.checkConflicts(rev.Value.Name, shares)
 	}
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 // host is full or unresponsive, it chooses again until the ready timeout expires.
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
-		limit := rev.Template.ReadyDeadline() - time.Since(ds.op.started)
+		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
 		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
@@ -104,7 +104,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 			placed, err = evictDisconnected(rev, w).ShrinkEjectedFirst(n, w).Grow(n, w)
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
-		if errors.Is(err, errDeadline) {
+		if errors.Is(err, errWaitTimeout) {
 			return placed, service.ErrNoHost
 		}
 		if err != nil {
@@ -116,7 +116,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause
 		}
-		if !isRetryable(err) && !ds.starter.usesFullHost(placed) || time.Since(ds.op.started) >= rev.Template.ReadyDeadline() {
+		if !isRetryable(err) && !ds.starter.usesFullHost(placed) || time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
 			return placed, err
 		}
 	}
@@ -164,7 +164,7 @@ func plural(n int, noun string) string {
 
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
-	rev, w := ds.op.subject(r), ds.op.world()
+	rev, w := ds.op.targetRevision(r), ds.op.world()
 	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
 		return false, nil
 	}
@@ -172,13 +172,13 @@ func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, err
 }
 
 func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
-	rev := ds.op.subject(r).Value
-	if ds.op.exclusive(rev.Name) {
-		_, plan, err := desiredRoutes(ds.op.snapshot(), rev.Name)
+	rev := ds.op.targetRevision(r).Value
+	if ds.op.isExclusive(rev.Name) {
+		_, route, err := desiredRoutes(ds.op.snapshot(), rev.Name)
 		if err != nil {
 			return err
 		}
-		if err := ds.handover.stopOldRevisions(ctx, r, rev.Name, plan); err != nil {
+		if err := ds.handover.stopOldRevisions(ctx, r, rev.Name, route); err != nil {
 			return err
 		}
 	}
@@ -189,17 +189,17 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 // verifyInstances reports whether no instance of the new revision is missing from a connected host.
 // If the service forbids overlapping revisions, all other revisions must also have stopped.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
-	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
+	if ds.op.isExclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
 	}
-	return len(ds.op.subject(r).Value.MissingSlots(ds.op.world())) == 0, nil
+	return len(ds.op.targetRevision(r).Value.MissingSlots(ds.op.world())) == 0, nil
 }
 
 func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
-	rev := ds.op.subject(r).Value
+	rev := ds.op.targetRevision(r).Value
 	// The release gets its full timeout, however long the platform took to place it.
-	limit := rev.Template.ReadyDeadline()
-	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.tracker(rev, rev.RestartGeneration, false), limit); err != nil {
+	limit := rev.Template.EffectiveReadyTimeout()
+	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit); err != nil {
 		return err
 	}
 	r.SetText("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
@@ -208,25 +208,25 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 
 // verifyReady reports whether all instances of the new revision are still ready.
 func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) {
-	rev := ds.op.subject(r).Value
-	n, _ := ds.readiness.tracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.world())
+	rev := ds.op.targetRevision(r).Value
+	n, _ := ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.world())
 	return n == len(rev.Slots), nil
 }
 
-// desiredRoutes returns the requested traffic split and the route that implements it. Traffic that
-// follows the latest revision goes to the revision named by latest.
-func desiredRoutes(s *service.Snapshot, latest string) ([]service.TrafficShare, routetable.Route, error) {
-	shares, err := s.DesiredShares(latest)
+// desiredRoutes returns the requested traffic split and the route that implements it. The traffic
+// target "latest" resolves to latestRevision.
+func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.TrafficShare, routetable.Route, error) {
+	shares, err := s.DesiredShares(latestRevision)
 	if err != nil {
 		return nil, routetable.Route{}, err
 	}
-	return shares, s.PlanRoutes(shares, s.DesiredFor(latest).AllHostNames()), nil
+	return shares, s.BuildRoute(shares, s.DesiredFor(latestRevision).AllHostNames()), nil
 }
 
 // publishRoutes publishes the new routes and waits until gateways and discovery reflect them.
 func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
-	shares, plan, err := desiredRoutes(s, r.Record.Subject)
+	shares, route, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
@@ -234,15 +234,15 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	if _, err := ds.provisioner.ensureCapacity(ctx, r, others); err != nil {
 		return err
 	}
-	if err := ds.publisher.publish(ctx, r, plan); err != nil {
+	if err := ds.publisher.publish(ctx, r, route); err != nil {
 		return err
 	}
 	acks, err := ds.publisher.awaitPropagation(ctx, r)
 	if err != nil {
 		return err
 	}
-	text := service.PlanText(plan)
-	if pinned := s.Desired.Value.Pinned(); pinned != "" {
+	text := service.RouteText(route)
+	if pinned := s.Desired.Value.PinnedTrafficText(); pinned != "" {
 		text += fmt.Sprintf("; traffic is pinned (%s), so %s gets 0%% until you run `fairlead traffic`", pinned, r.Record.Subject)
 	}
 	r.SetText("%s; %s", text, acks.Text())
@@ -252,20 +252,20 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 // verifyRoutes reports whether the published routes match the desired traffic split.
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
-	_, plan, err := desiredRoutes(s, r.Record.Subject)
-	return err == nil && s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), err
+	_, route, err := desiredRoutes(s, r.Record.Subject)
+	return err == nil && s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route), err
 }
 
-// finalize completes a deploy by recording the new revision and its traffic as successfully applied.
-// If the published routes no longer match that traffic, it republishes them first.
+// finalize completes a deploy by recording the new revision and its traffic split in the catalog. It
+// first republishes the routes if they no longer match that split.
 func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
-	shares, plan, err := desiredRoutes(s, r.Record.Subject)
+	shares, route, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
-	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
-		if err := ds.publisher.publish(ctx, r, plan); err != nil {
+	if !routetable.SameRouting(s.Routes.Value.Current, route) {
+		if err := ds.publisher.publish(ctx, r, route); err != nil {
 			return err
 		}
 		if _, err := ds.publisher.awaitPropagation(ctx, r); err != nil {
@@ -276,51 +276,51 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
 	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
-	c.Value.Hosts = s.Desired.Value.AllHostNames()
+	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances = len(rev.Value.Slots)
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value)
-	r.Stage(putRevision(rev), putCatalog(c), checkDoc(service.KindRoutes, ds.op.service, s.Routes))
+	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }
 
 // resumeDeploy prepares an interrupted or retried deploy to continue. It marks the revision as
 // pending, waits for its hosts to report their instances, and starts any that are missing.
 func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
-	rev := ds.op.subject(r)
+	rev := ds.op.targetRevision(r)
 	if !rev.Exists() {
 		return fmt.Errorf("revision %s no longer exists", r.Record.Subject)
 	}
 	if rev.Value.State != service.RevisionPending && rev.Value.State != service.RevisionServing {
 		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionPending, "", ""
-		if _, err := ds.op.apply(ctx, putRevision(rev)); err != nil {
+		if _, err := ds.op.commit(ctx, putRevision(rev)); err != nil {
 			return err
 		}
 	}
-	if err := ds.op.awaitReports(ctx, r, rev.Value.Slots); err != nil {
+	if err := ds.op.awaitReportsAfterElection(ctx, r, rev.Value.Slots); err != nil {
 		return err
 	}
-	if ds.op.exclusive(r.Record.Subject) {
+	if ds.op.isExclusive(r.Record.Subject) {
 		return nil // only the handover may start an exclusive revision
 	}
-	rev = ds.op.subject(r)
+	rev = ds.op.targetRevision(r)
 	if lost := rev.Value.MissingSlots(ds.op.world()); len(lost) > 0 {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
 }
 
-// unpublish restores the last successfully applied routes after a failed deploy. If a previous leader
-// already restored them, it still waits for the gateways to acknowledge.
-func (ds *deploySaga) unpublish(ctx context.Context, r *saga.Run) error {
+// restorePreviousRoutes republishes the last successfully applied routes after a failed deploy, and
+// waits for the gateways to acknowledge them.
+func (ds *deploySaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	reason := "the deploy of " + r.Record.Subject + " failed"
-	if ds.op.exclusive(r.Record.Subject) {
+	if ds.op.isExclusive(r.Record.Subject) {
 		return ds.handover.revert(ctx, r, reason)
 	}
-	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.RoutesTo(s.Routes.Value.Plan, r.Record.Subject) {
-		if _, reached := s.Reachability(ds.op.world()).Revision(r.Record.Subject); reached {
+	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.RoutesTo(s.Routes.Value.Current, r.Record.Subject) {
+		if _, reached := s.Reachability(ds.op.world()).MayRouteToRevision(r.Record.Subject); reached {
 			return ds.publisher.awaitReachableAcks(ctx)
 		}
 		return nil
@@ -331,18 +331,18 @@ func (ds *deploySaga) unpublish(ctx context.Context, r *saga.Run) error {
 // stopRevision stops the failed revision's instances. If a gateway may still route to them, they keep
 // running and are collected later.
 func (ds *deploySaga) stopRevision(ctx context.Context, r *saga.Run) error {
-	return ds.stopper.stopUnrouted(ctx, nil, r.Record.Subject, "deploy failed")
+	return ds.stopper.stopIfUnused(ctx, nil, r.Record.Subject, "deploy failed")
 }
 
-// recordFailure marks the revision as failed; end is the saga's resulting state. If a newer request
-// replaced the deploy and no instances are left, it marks the revision as retired instead.
-func (ds *deploySaga) recordFailure(r *saga.Run, end saga.State) {
-	rev := ds.op.subject(r)
+// recordFailure marks the revision of an unsuccessful deploy as failed. A superseded revision with no
+// instances left is marked as retired instead.
+func (ds *deploySaga) recordFailure(r *saga.Run, endState saga.State) {
+	rev := ds.op.targetRevision(r)
 	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {
 		return
 	}
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionFailed, r.Record.Error, string(r.Record.Code)
-	if end == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
+	if endState == saga.Superseded && len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
 		rev.Value.State = service.RevisionRetired
 	}
 	r.Stage(putRevision(rev))

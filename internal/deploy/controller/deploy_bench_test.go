@@ -38,7 +38,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		return c.AdmitGateway(ctx, g)
 	}})
 	defer port.Close()
-	elector := leader.New(leader.Config{Store: s, LockIsLease: true})
+	elector := leader.New(leader.Config{Store: s, ExclusiveStore: true})
 	c = controller.New(elector, controller.Config{
 		Store: s, Hosts: hosttest.NewSim(fleet.Host{Name: "a", Zone: "z"}), Gateways: port, MinReady: minReady,
 	})
@@ -71,7 +71,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		res, err := s.Apply(ctx, store.Apply{ID: fmt.Sprint("d", generation), Writes: []store.Write{{Key: store.Key{Kind: service.KindDesired, Name: "hello"}, Expect: version, Body: body}}})
+		res, err := s.Apply(ctx, store.Transaction{ID: fmt.Sprint("d", generation), Writes: []store.Write{{Key: store.Key{Kind: service.KindDesired, Name: "hello"}, Expect: version, Body: body}}})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -23,7 +23,7 @@ func TestDeploy_ServesAfterMinReady(t *testing.T) {
 		if s.State != saga.Done || s.CurrentStep() != "" {
 			t.Errorf("saga = %+v, want done", s)
 		}
-		if c := r.catalog("hello"); c.ObservedGeneration != 1 || c.LastRevision != 1 || c.Hosts[0] != "hello.localhost" {
+		if c := r.catalog("hello"); c.ObservedGeneration != 1 || c.LastRevision != 1 || c.HostNames[0] != "hello.localhost" {
 			t.Errorf("unexpected catalog: %+v", c)
 		}
 		rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")

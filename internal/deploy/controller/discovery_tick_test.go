@@ -43,7 +43,7 @@ import (
 // BenchmarkDiscoveryTick measures the process's CPU time per discovery tick, in real time. Use
 // -benchtime 120x, which covers the periodic tasks and at least one garbage collection.
 // bench/RESULTS.md lists what is included. The benchmark is in this package so that discovery can
-// use the real store mirror without the deployment controller running.
+// use the real store cache without the deployment controller running.
 func BenchmarkDiscoveryTick(b *testing.B) {
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // as in the daemon
 	for _, instances := range []int{6000, 60_000} {
@@ -129,7 +129,7 @@ type tickFleet struct {
 // tickClient reports successful requests to every instance of one service.
 type tickClient struct {
 	service  string
-	reporter *engine.Reporter
+	reporter *engine.ClientReporter
 	outcomes []outcome.Observation
 }
 
@@ -154,18 +154,18 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	publisher := viewstream.New(viewstream.Config{Log: log})
 	f.engine = engine.New(engine.Config{
 		Store: st, Bucket: blobs, Sources: func(engine.Leader) []source.Source {
-			return []source.Source{hostsource.Source{Hosts: hosts.Snapshots()}}
-		}, Views: publisher.Views, Acks: publisher.Acks,
+			return []source.Source{hostsource.Source{Hosts: hosts.CachedLister()}}
+		}, Publisher: publisher.Views, Acks: publisher.Acks,
 		Logger: log, Metrics: f.metrics,
 	})
-	f.startMirror(st, f.populate(instances))
+	f.startCache(st, f.populate(instances))
 	started := f.engine.Changed()
 	f.wg.Go(func() { f.engine.Run(ctx, f.leadership, f.state) })
 	<-started
 	time.Sleep(time.Second / 2) // inputs arrive between ticks
 	f.clock = time.NewTicker(time.Second)
 	for i := range 3 * max(2, instances/2000) {
-		s, err := f.engine.Prober(fmt.Sprint("p", i), fmt.Sprint("z", i%3))
+		s, err := f.engine.ConnectProber(fmt.Sprint("p", i), fmt.Sprint("z", i%3))
 		f.must(err)
 		f.wg.Go(func() { runTickProber(s) })
 	}
@@ -198,7 +198,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 	f.instances = make([]*pb.InstanceReport, instances)
 	for s := range f.clients {
 		name, c := fmt.Sprint("s", s), &f.clients[s]
-		c.service, c.reporter = name, f.engine.Reporter("gateway/"+name)
+		c.service, c.reporter = name, f.engine.NewClientReporter("gateway/"+name)
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
@@ -216,16 +216,16 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		route := routetable.Route{Service: name, Splits: []routetable.Split{split}}
 		add(service.KindDesired, name, service.Desired{Service: name, Generation: 1})
 		add(service.KindRevision, rev.Name, rev)
-		add(service.KindRoutes, name, service.Routes{Service: name, Plan: route})
-		add(engine.KindContract, name, eligibility.Default())
+		add(service.KindRoutes, name, service.Routes{Service: name, Current: route})
+		add(engine.KindContract, name, eligibility.DefaultContract())
 		add(engine.KindPolicy, name, policy.DefaultPolicy())
 	}
 	return writes
 }
 
-// startMirror stores the records and starts the part of a leader that follows the store.
-func (f *tickFleet) startMirror(st store.Store, records []store.Write) {
-	_, err := st.Apply(f.tb.Context(), store.Apply{ID: "populate", Writes: records})
+// startCache stores the records and starts the part of a leader that follows the store.
+func (f *tickFleet) startCache(st store.Store, records []store.Write) {
+	_, err := st.Apply(f.tb.Context(), store.Transaction{ID: "populate", Writes: records})
 	f.must(err)
 	c := New(nil, Config{Store: st, Hosts: staticHosts{&staticCluster{}}, Gateways: staticGateways{&staticCluster{}}})
 	f.leadership = idleTerm(f.tb, c).leadership
@@ -330,7 +330,7 @@ func runTickProber(s *scheduler.ProberStream) {
 				}
 				targets[i].seconds = max(1, uint32(x.Interval/time.Second))
 			}
-			for _, handle := range update.Dropped {
+			for _, handle := range update.RemovedTargets {
 				i, _ := find(handle)
 				targets = slices.Delete(targets, i, i+1)
 			}

@@ -18,7 +18,7 @@ type fullStore struct {
 	full *atomic.Bool
 }
 
-func (f fullStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (f fullStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	if f.full.Load() && !a.Essential && !a.OnlyDeletes() {
 		return store.Result{}, store.ErrFull
 	}

@@ -81,7 +81,7 @@ func TestDrift_BlocksCollection(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		// The gateway routes to the old revision and applies updates slowly.
 		g := r.gateways.Gateway("g1")
-		g.Lag(2 * time.Minute)
+		g.SetLag(2 * time.Minute)
 		g.Tamper("hello", redirectTo("hello-00001"))
 		time.Sleep(90 * time.Second)
 		if len(r.live("hello-00001")) != 1 {
@@ -91,7 +91,7 @@ func TestDrift_BlocksCollection(t *testing.T) {
 			t.Errorf("alerts = %q, want only route drift on g1", a)
 		}
 		r.awaitServing(time.Minute, "hello", "hello-00002")
-		g.Lag(0)
+		g.SetLag(0)
 		r.within(time.Minute, "the old revision is collected", func() bool {
 			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0 && r.revision("hello-00001").State == service.RevisionRetired
 		})
@@ -104,7 +104,7 @@ func TestDrift_AlertCountsOccurrences(t *testing.T) {
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		g := r.gateways.Gateway("g1")
-		g.Lag(5 * time.Second) // delays the repair
+		g.SetLag(5 * time.Second) // delays the repair
 		for n := range 3 {
 			g.Tamper("hello", redirectTo("hello-00009"))
 			r.within(3*time.Second, "the alert is raised", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })

@@ -27,12 +27,12 @@ type handover struct {
 // routes to another revision.
 func (h *handover) checkConflicts(name string, shares []service.TrafficShare) error {
 	primary := service.Primary(h.op.snapshot().Catalog.Value.Traffic)
-	if primary == "" || primary == name || !h.op.exclusive(name) {
+	if primary == "" || primary == name || !h.op.isExclusive(name) {
 		return nil
 	}
 	for _, p := range shares {
 		if p.Revision != name && (p.Percent > 0 || p.Tag != "") {
-			return failure(service.FailureTrafficConflict,
+			return newFailure(service.FailureTrafficConflict,
 				"%s and %s cannot run at the same time because the handover is exclusive. Run `%s`, or `fairlead abort %s`",
 				name, p.Revision, h.op.snapshot().Desired.Value.UnpinCommand(), h.op.service)
 		}
@@ -40,32 +40,32 @@ func (h *handover) checkConflicts(name string, shares []service.TrafficShare) er
 	return nil
 }
 
-// stopOldRevisions stops all revisions except the named one. It first publishes the route plan with
-// queueing enabled, so that gateways hold requests while nothing is running.
-func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, name string, plan routetable.Route) error {
-	if len(h.stopper.otherRevisions(name)) == 0 {
+// stopOldRevisions stops all revisions except newRevision. It first makes gateways queue the requests
+// for route, so that they can wait while nothing is running.
+func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, newRevision string, route routetable.Route) error {
+	if len(h.stopper.otherRevisions(newRevision)) == 0 {
 		return nil
 	}
-	r.SetEffect(service.EffectQueueUntil, time.Now().Add(h.stopper.stopTimeout(name)).UTC().Format(time.RFC3339))
-	if err := h.queueRequests(ctx, r, name, plan); err != nil {
+	r.SetEffect(service.EffectQueueUntil, time.Now().Add(h.stopper.stopTimeout(newRevision)).UTC().Format(time.RFC3339))
+	if err := h.queueRequests(ctx, r, newRevision, route); err != nil {
 		return err
 	}
-	return h.stopper.stopOthers(ctx, r, name)
+	return h.stopper.stopOtherRevisions(ctx, r, newRevision)
 }
 
-// queueRequests publishes plan with requests queued and waits for every gateway to acknowledge it.
-// It first checks that all revisions except keep can be stopped.
-func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keep string, plan routetable.Route) error {
+// queueRequests makes every gateway queue the requests for route instead of forwarding them. It first
+// checks that all revisions except keepRevision can be stopped.
+func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keepRevision string, route routetable.Route) error {
 	if err := h.stopper.awaitAllReports(ctx, r); err != nil {
 		return err
 	}
-	if stale := h.publisher.staleGateways(); len(stale) > 0 {
+	if stale := h.publisher.unreachableGateways(); len(stale) > 0 {
 		return fmt.Errorf("cannot start the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(stale, ", "))
 	}
-	if err := h.stopper.checkStoppable(keep); err != nil {
+	if err := h.stopper.checkStoppable(keepRevision); err != nil {
 		return err
 	}
-	if err := h.publisher.publish(ctx, r, service.WithQueueing(plan)); err != nil {
+	if err := h.publisher.publish(ctx, r, service.WithQueueing(route)); err != nil {
 		return err
 	}
 	acks, err := h.publisher.awaitAcks(ctx, r)
@@ -78,9 +78,9 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keep string, 
 	return nil
 }
 
-// revert undoes a failed handover. If the previously serving revision was stopped, it queues
-// requests, stops the new revision, restarts the old one and restores its routes. If the old one does
-// not become ready and a newer rollout is waiting, requests stay queued for that rollout.
+// revert undoes a failed handover by restoring the previous routes. If the old revision was already
+// stopped, revert first stops the new one and restarts the old one. Requests stay queued at the
+// gateways if that restart fails.
 func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error {
 	s := h.op.snapshot()
 	primary := service.Primary(s.Catalog.Value.Traffic)
@@ -91,13 +91,13 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := !routetable.SamePlan(s.Routes.Value.Plan, s.CatalogRoutes())
+	changed := !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, primary, reason)
 		if err != nil {
 			return err
 		}
-		err = h.readiness.awaitReady(ctx, nil, placed.Slots, h.readiness.revertTracker(placed), placed.Template.ReadyDeadline()+revertVerdictTimeout)
+		err = h.readiness.awaitReady(ctx, nil, placed.Slots, h.readiness.newRevertTracker(placed), placed.Template.EffectiveReadyTimeout()+revertHealthTimeout)
 		if s := h.op.snapshot(); err != nil && ctx.Err() == nil && s.AbortReason(r.Record) == "" && s.SupersededReason(r.Record) != "" {
 			h.op.log.Warn("previous revision did not become ready; requests stay queued for the next rollout", "revision", primary, "error", err)
 			return nil
@@ -116,44 +116,44 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	return h.publisher.revert(ctx, reason)
 }
 
-// restartPrimary brings back the revision that had the most traffic before a failed handover. It
-// makes gateways queue requests, and stops all other revisions first.
-func (h *handover) restartPrimary(ctx context.Context, primary, reason string) (service.Revision, error) {
+// restartPrimary makes gateways queue requests, stops all other revisions and starts primaryRevision
+// again. It returns that revision with its new placement.
+func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if queued := service.WithQueueing(s.CatalogRoutes()); !routetable.SamePlan(s.Routes.Value.Plan, queued) {
-		if _, err := h.op.apply(ctx, essential{}, h.publisher.routesWrite(s, queued, "", reason), checkDoc(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
+	if queued := service.WithQueueing(s.AppliedRoute()); !routetable.SameRouting(s.Routes.Value.Current, queued) {
+		if _, err := h.op.commit(ctx, useReservedSpace{}, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
 	}
 	if err := h.publisher.awaitReachableAcks(ctx); err != nil {
 		return none, err
 	}
-	if err := h.stopper.stopOthers(ctx, nil, primary); err != nil {
+	if err := h.stopper.stopOtherRevisions(ctx, nil, primaryRevision); err != nil {
 		return none, err
 	}
 	s = h.op.snapshot()
-	rev, n := s.Revision(primary), s.EffectiveDesired().Instances
+	rev, n := s.Revision(primaryRevision), s.EffectiveDesired().Instances
 	placed, err := evictDisconnected(rev.Value, h.op.world()).ShrinkEjectedFirst(n, h.op.world()).Grow(n, h.op.world())
 	if err != nil {
 		return none, err
 	}
-	if _, err := h.op.apply(ctx, essential{}, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	if _, err := h.op.commit(ctx, useReservedSpace{}, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return none, err
 	}
 	return placed, h.starter.assign(ctx, nil, placed, placed.Slots)
 }
 
-// swapSlots begins replacing instances that must not overlap with their successors. It makes gateways
-// queue requests, then commits the staged writes and next, the revision with its new slots. The old
-// instances stop later, just before the new slots are assigned to hosts.
-func (h *handover) swapSlots(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], staged ...any) error {
-	if err := h.starter.prepare(ctx, r, next.Value); err != nil {
+// beginReplacement is the first step in replacing an exclusive revision's instances. It makes
+// gateways queue requests, then commits updatedRev together with extraWrites. It does not stop or
+// start any instance.
+func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, updatedRev service.Doc[service.Revision], extraWrites ...any) error {
+	if err := h.starter.prepare(ctx, r, updatedRev.Value); err != nil {
 		return err
 	}
-	if err := h.queueRequests(ctx, r, "", h.op.snapshot().CatalogRoutes()); err != nil {
+	if err := h.queueRequests(ctx, r, "", h.op.snapshot().AppliedRoute()); err != nil {
 		return err
 	}
-	r.Stage(append(staged, putRevision(next))...)
+	r.Stage(append(extraWrites, putRevision(updatedRev))...)
 	return r.Checkpoint(ctx)
 }

@@ -25,19 +25,19 @@ type executor struct {
 	metrics     *metrics
 }
 
-func (c *Controller) newExecutor(t *term, name string, work service.Work) *executor {
+func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service.Work) *executor {
 	cfg := &c.cfg
 	op := &operation{
-		mirror: t.mirror, writer: t.writer, cluster: t.cluster, hosts: cfg.Hosts,
+		cache: t.cache, writer: t.writer, cluster: t.cluster, hosts: cfg.Hosts,
 		gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts, log: cfg.Logger,
-		service: name, started: time.Now(),
+		service: serviceName, started: time.Now(),
 		freesSpace: work.Kind == service.WorkDelete || work.Kind == service.WorkCollect,
 	}
 	journal := &journal{op: op, leadership: t.leadership, store: cfg.Store}
 	readiness := &readiness{op: op, verdicts: cfg.Verdicts, minReady: cfg.MinReady}
 	publisher := &publisher{op: op, leadership: t.leadership, callers: cfg.Callers}
 	stopper := &stopper{
-		op: op, leadership: t.leadership, mirror: t.mirror, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
+		op: op, leadership: t.leadership, cache: t.cache, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
 		metrics: c.metrics,
 	}
 	starter := &starter{op: op, leadership: t.leadership, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
@@ -69,7 +69,7 @@ func (c *Controller) newExecutor(t *term, name string, work service.Work) *execu
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,
 		},
-		housekeeper: &housekeeper{op: op, clocks: &t.clocks},
+		housekeeper: &housekeeper{op: op, timers: &t.timers},
 	}
 }
 
@@ -77,30 +77,30 @@ func (c *Controller) newExecutor(t *term, name string, work service.Work) *execu
 func (e *executor) execute(ctx context.Context, s *service.Snapshot, work service.Work) error {
 	e.op.log.Debug("starting work", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
 	switch work.Kind {
-	case service.WorkRoutes:
+	case service.WorkRepairRoutes:
 		return e.repair.repairRoutes(ctx, work)
-	case service.WorkSlots:
+	case service.WorkRepairSlots:
 		return e.repair.repairSlots(ctx, work)
-	case service.WorkObserve:
+	case service.WorkMarkApplied:
 		return e.housekeeper.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
-		return e.housekeeper.expireWarm(ctx)
-	case service.WorkTrim:
-		return e.housekeeper.trim(ctx)
-	case service.WorkClaims:
-		return e.housekeeper.releaseClaims(ctx)
+		return e.housekeeper.endRollbackWindow(ctx)
+	case service.WorkTrimHistory:
+		return e.housekeeper.trimHistory(ctx)
+	case service.WorkReleaseHostNames:
+		return e.housekeeper.releaseHostNames(ctx)
 	case service.WorkAdopt:
 		return e.housekeeper.advanceSagaGeneration(ctx, work)
 	case service.WorkMoveWarm:
-		return e.repair.moveWarm(ctx, work)
+		return e.repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
 		return e.housekeeper.recordNeedsOperator(ctx, work)
 	case service.WorkRecordExits:
 		return e.housekeeper.recordExits(ctx)
-	case service.WorkStrays:
+	case service.WorkStopStrays:
 		return e.repair.stopStrays(ctx, work)
 	case service.WorkDropRoutes:
-		return e.housekeeper.dropRoutes(ctx)
+		return e.housekeeper.deleteRoutes(ctx)
 	}
 	return e.runSaga(ctx, s, work)
 }
@@ -132,17 +132,17 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 		return fmt.Errorf("operation %s has unsupported kind %q", work.Saga.ID, work.Kind)
 	}
 	rec := work.Saga
-	if work.Version == 0 {
+	if work.SagaVersion == 0 {
 		e.op.uid = e.ids.next()
-		rec = d.New(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, UID: e.op.uid}, s.Desired.Value.Generation)
+		rec = d.NewRecord(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, UID: e.op.uid}, s.Desired.Value.Generation)
 	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation && s.SupersededReason(rec) == "" && s.AbortReason(rec) == "" {
 		rec.Generation, rec.Backoff = s.Desired.Value.Generation, 0 // a new generation resets the backoff
 	}
 	engine := saga.Engine{
-		Journal: e.journal, Now: time.Now, Interrupt: e.interrupt,
+		Journal: e.journal, Now: time.Now, Interrupt: e.checkInterrupted,
 		PauseReason: func(r saga.Record) string { return e.op.snapshot().PauseReason(r) },
 	}
-	end, err := engine.Drive(ctx, d, rec, work.Version)
+	end, err := engine.Drive(ctx, d, rec, work.SagaVersion)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -153,8 +153,8 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	return err
 }
 
-// interrupt returns an error if an operator aborted the saga or a newer request replaced it.
-func (e *executor) interrupt(r saga.Record) error {
+// checkInterrupted returns an error if the saga was aborted or replaced by a newer request.
+func (e *executor) checkInterrupted(r saga.Record) error {
 	if reason := e.op.snapshot().AbortReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrAborted, reason)
 	}
@@ -164,8 +164,8 @@ func (e *executor) interrupt(r saga.Record) error {
 	return nil
 }
 
-// parkedReason returns why this build cannot run the saga, or "" if it can.
-func parkedReason(r saga.Record) string {
+// cannotResumeReason returns why this build cannot run the saga, or "" if it can.
+func cannotResumeReason(r saga.Record) string {
 	d, ok := new(executor).definition(r.Kind)
 	if !ok {
 		return fmt.Sprintf("operation %s has unsupported kind %q; upgrade the control plane to resume it", r.ID, r.Kind)
@@ -173,7 +173,7 @@ func parkedReason(r saga.Record) string {
 	if r.State == saga.Parked {
 		return fmt.Sprintf("operation %s cannot be resumed: %s", r.ID, r.Error)
 	}
-	if err := d.Accepts(r); err != nil {
+	if err := d.CheckCompatible(r); err != nil {
 		return err.Error() + "; run a version of Fairlead that supports it, or remove the record from the store"
 	}
 	return ""

@@ -117,7 +117,7 @@ func (r *fixture) start(o options) *replica {
 	if o.edit != nil {
 		o.edit(&cfg)
 	}
-	election := leader.Config{Store: cfg.Store, Name: fmt.Sprintf("c%d", len(r.replicas)), LockIsLease: !o.standby, Logger: cfg.Logger}
+	election := leader.Config{Store: cfg.Store, Name: fmt.Sprintf("c%d", len(r.replicas)), ExclusiveStore: !o.standby, Logger: cfg.Logger}
 	if o.elect != nil {
 		o.elect(&election)
 	}
@@ -170,7 +170,7 @@ func (m *killableHosts) Stop(ctx context.Context, e view.Epoch, host string, s s
 	return m.command(func() error { return m.Sim.Stop(ctx, e, host, s) })
 }
 
-func (m *killableHosts) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
+func (m *killableHosts) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
 	return m.command(func() error { return m.Sim.Release(ctx, e, host, r) })
 }
 
@@ -234,7 +234,7 @@ type versioned struct {
 func (r *fixture) putAll(docs map[store.Key]versioned) {
 	r.t.Helper()
 	r.commits++
-	a := store.Apply{ID: fmt.Sprintf("test-%d", r.commits)}
+	a := store.Transaction{ID: fmt.Sprintf("test-%d", r.commits)}
 	for k, d := range docs {
 		b, err := json.Marshal(d.value)
 		if err != nil {
@@ -250,7 +250,7 @@ func (r *fixture) putAll(docs map[store.Key]versioned) {
 func (r *fixture) putRaw(k store.Key, version uint64, body []byte) {
 	r.t.Helper()
 	r.commits++
-	_, err := r.store.Apply(r.t.Context(), store.Apply{ID: fmt.Sprintf("test-%d", r.commits), Writes: []store.Write{{Key: k, Expect: version, Body: body}}})
+	_, err := r.store.Apply(r.t.Context(), store.Transaction{ID: fmt.Sprintf("test-%d", r.commits), Writes: []store.Write{{Key: k, Expect: version, Body: body}}})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -339,7 +339,7 @@ func (r *fixture) inconsistency(name string) string {
 		return "the catalog has no traffic"
 	}
 	want := c.Traffic[0].Revision
-	if len(routes.Plan.Splits) == 0 || routes.Plan.Splits[0].Revision != want {
+	if len(routes.Current.Splits) == 0 || routes.Current.Splits[0].Revision != want {
 		return "routes and catalog differ"
 	}
 	for _, g := range []string{"g1", "g2"} {

@@ -63,7 +63,7 @@ func TestSharedGroup_HandoverIsAtomic(t *testing.T) {
 		r.deployShared("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
-		p.hook = func(_ int, a store.Apply) {
+		p.hook = func(_ int, a store.Transaction) {
 			if writes(service.KindRoutes, "hello")(a) {
 				routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
 				plans = append(plans, routes)
@@ -77,7 +77,7 @@ func TestSharedGroup_HandoverIsAtomic(t *testing.T) {
 		if len(plans) != 1 {
 			t.Fatalf("route table changes = %d, want 1", len(plans))
 		}
-		if s := plans[0].Plan.Splits; len(s) != 1 || s[0].Group != "hello.workers" || fmt.Sprint(s[0].Allowed) != "[hello-00002]" || s[0].Hold {
+		if s := plans[0].Current.Splits; len(s) != 1 || s[0].Group != "hello.workers" || fmt.Sprint(s[0].Allowed) != "[hello-00002]" || s[0].Hold {
 			t.Errorf("splits = %+v, want the group assigned to hello-00002", s)
 		}
 		if a := r.revision("hello-00001").RequestGroup(); a != r.revision("hello-00002").RequestGroup() {

@@ -17,15 +17,15 @@ import (
 // hostMonitor lets hosts finish shutting down, and stops instances that have no assignment.
 type hostMonitor struct {
 	leadership *leader.Term
-	mirror     *mirror
+	cache      *storeCache
 	cluster    *cluster
 	hosts      Hosts
 	alerts     *alertSet
 	log        *slog.Logger
 }
 
-// watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances, and
-// releases hosts that are ready to exit.
+// watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances. It
+// also lets hosts that are shutting down exit once their instances have moved.
 func (m *hostMonitor) watchHosts(ctx context.Context) {
 	seen := ""
 	for ctx.Err() == nil {
@@ -33,10 +33,10 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 		states := m.hosts.States()
 		if now := schedulingFingerprint(states); now != seen {
 			seen = now
-			m.mirror.markAllDirty()
-			m.mirror.wakeReconciler()
+			m.cache.markAllDirty()
+			m.cache.wakeReconciler()
 		}
-		m.releaseHosts(ctx, states)
+		m.permitExits(ctx, states)
 		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
 		select {
 		case <-changed:
@@ -58,14 +58,14 @@ func schedulingFingerprint(states []fleet.HostState) string {
 	return b.String()
 }
 
-// releaseHosts lets hosts that are shutting down exit once they are empty, or if no other host can
-// take their instances.
-func (m *hostMonitor) releaseHosts(ctx context.Context, states []fleet.HostState) {
+// permitExits lets each host that is shutting down exit once it has no instances left, or if no other
+// host can take them.
+func (m *hostMonitor) permitExits(ctx context.Context, states []fleet.HostState) {
 	for _, h := range states {
 		if !h.Leaving || !h.Connected {
 			continue
 		}
-		r, ok := m.canRelease(h)
+		r, ok := m.mayExit(h)
 		if !ok {
 			continue
 		}
@@ -78,10 +78,10 @@ func (m *hostMonitor) releaseHosts(ctx context.Context, states []fleet.HostState
 	}
 }
 
-// canRelease reports whether a host that is shutting down may exit, and returns the command to send.
-func (m *hostMonitor) canRelease(h fleet.HostState) (service.Release, bool) {
+// mayExit reports whether a host that is shutting down may exit, and returns the command to send.
+func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) {
 	if !h.Reported {
-		return service.Release{}, false
+		return service.ExitPermission{}, false
 	}
 	running := 0
 	for _, i := range h.Instances {
@@ -89,20 +89,20 @@ func (m *hostMonitor) canRelease(h fleet.HostState) (service.Release, bool) {
 			running++
 		}
 	}
-	slots := m.mirror.slotsOn(h.Name)
+	slots := m.cache.countSlotsOn(h.Name)
 	if slots == 0 && running == 0 {
-		return service.Release{Empty: true}, true
+		return service.ExitPermission{Empty: true}, true
 	}
 	if err := m.cluster.world().CheckCapacity(); err != nil && slots > 0 {
-		return service.Release{Reason: err.Error()}, true
+		return service.ExitPermission{Reason: err.Error()}, true
 	}
-	return service.Release{}, false
+	return service.ExitPermission{}, false
 }
 
-// watchRejected alerts on and stops instances whose host lacks a valid token proving that they were
-// assigned to it. This happens if a report is forged, or after the CA is replaced. It runs in its own
-// goroutine, so that forged reports cannot delay rollouts.
-func (m *hostMonitor) watchRejected(ctx context.Context) {
+// watchUnauthorized raises alerts for, and stops, instances that hosts report without a valid
+// assignment token. Such reports are forged, or follow a replacement of the CA. It runs in its own
+// goroutine, so that they cannot delay rollouts.
+func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
 		rejected := map[string][]fleet.Instance{}
@@ -111,27 +111,28 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 				continue
 			}
 			alerts = append(alerts, newAlert(ReasonInvalidAssignment, details{"host": h.Name},
-				"Ignoring instances without a valid assignment on host $host. See the control plane's log for the reason."))
+				"Host $host reports instances without a valid assignment from the control plane, so they are ignored. See the control plane's log for the reason."))
 			for _, i := range h.Rejected {
 				rejected[i.Service] = append(rejected[i.Service], i)
 			}
 		}
 		if len(alerts) > 0 {
-			m.stopRejected(ctx, rejected)
+			m.stopUnauthorized(ctx, rejected)
 		}
 		m.alerts.replace(alerts...)
 	}
 }
 
-// stopRejected stops instances that their hosts cannot prove were assigned, once that is safe.
-func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]fleet.Instance) {
+// stopUnauthorized stops the given instances, which lack a valid assignment token. It applies the
+// same grace period and routing checks as for any unassigned process.
+func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string][]fleet.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	w := m.cluster.world()
 	w.ByService = byService
 	var strays []fleet.Instance
 	for name := range byService {
-		strays = append(strays, m.mirror.snapshot(name).Strays(w)...)
+		strays = append(strays, m.cache.snapshot(name).StraysToStop(w)...)
 	}
 	err := forEachParallel(strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}

@@ -13,15 +13,15 @@ import (
 // housekeeper performs a service's single-commit maintenance tasks, such as trimming its history.
 type housekeeper struct {
 	op     *operation
-	clocks *clocks
+	timers *timers
 }
 
-// markGenerationApplied records that the latest version of the desired state has taken effect.
+// markGenerationApplied records in the catalog that the desired generation has taken effect.
 func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	s := h.op.snapshot()
 	c := s.Catalog
 	c.Value.ObservedGeneration = s.Desired.Value.Generation
-	_, err := h.op.apply(ctx, putCatalog(c), checkDoc(service.KindDesired, h.op.service, s.Desired))
+	_, err := h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
 	return err
 }
 
@@ -34,59 +34,59 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
-	_, err := h.op.apply(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
+	_, err := h.op.commit(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
 	return err
 }
 
-// advanceSagaGeneration updates a saga that awaits a retry to the current generation of the desired
-// state. The time of the retry does not change.
+// advanceSagaGeneration assigns the service's current generation to a saga that awaits a retry. The
+// time of the retry does not change.
 func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
-	_, err := h.op.apply(ctx, put(key(service.KindSaga, r.ID), work.Version, r))
+	_, err := h.op.commit(ctx, put(key(service.KindSaga, r.ID), work.SagaVersion, r))
 	return err
 }
 
-// expireWarm ends the period in which the previous revision keeps running for a fast rollback.
-func (h *housekeeper) expireWarm(ctx context.Context) error {
+// endRollbackWindow ends the period in which the previous revision runs for a fast rollback.
+func (h *housekeeper) endRollbackWindow(ctx context.Context) error {
 	c := h.op.snapshot().Catalog
 	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
-	_, err := h.op.apply(ctx, putCatalog(c))
+	_, err := h.op.commit(ctx, putCatalog(c))
 	return err
 }
 
-// trim deletes one batch of history beyond the retention limits.
-func (h *housekeeper) trim(ctx context.Context) error {
-	e := h.op.snapshot().Excess()
+// trimHistory deletes one batch of the revisions, sagas and events beyond the retention limits.
+func (h *housekeeper) trimHistory(ctx context.Context) error {
+	e := h.op.snapshot().ExcessHistory()
 	var deletes []any
 	for _, d := range e.Revisions {
-		deletes = append(deletes, drop(key(service.KindRevision, d.Value.Name), d.Version))
+		deletes = append(deletes, deleteDoc(key(service.KindRevision, d.Value.Name), d.Version))
 	}
 	for _, d := range e.Sagas {
-		deletes = append(deletes, drop(key(service.KindSaga, d.Value.ID), d.Version))
+		deletes = append(deletes, deleteDoc(key(service.KindSaga, d.Value.ID), d.Version))
 	}
 	for _, d := range e.Events {
-		deletes = append(deletes, drop(key(event.KindEvent, d.Value), d.Version))
+		deletes = append(deletes, deleteDoc(key(event.KindEvent, d.Value), d.Version))
 	}
-	_, err := h.op.apply(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
+	_, err := h.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
 	return err
 }
 
-// releaseClaims frees the HTTP host names that the service reserved but no longer uses.
-func (h *housekeeper) releaseClaims(ctx context.Context) error {
+// releaseHostNames frees the HTTP host names that the service reserved but no longer uses.
+func (h *housekeeper) releaseHostNames(ctx context.Context) error {
 	s := h.op.snapshot()
-	staged := []any{checkDoc(service.KindDesired, h.op.service, s.Desired), checkDoc(service.KindRoutes, h.op.service, s.Routes)}
+	staged := []any{requireUnchanged(service.KindDesired, h.op.service, s.Desired), requireUnchanged(service.KindRoutes, h.op.service, s.Routes)}
 	for _, c := range s.UnusedClaims() {
-		staged = append(staged, drop(key(service.KindHostName, c.Value), c.Version))
+		staged = append(staged, deleteDoc(key(service.KindHostName, c.Value), c.Version))
 	}
-	_, err := h.op.apply(ctx, staged...)
+	_, err := h.op.commit(ctx, staged...)
 	return err
 }
 
-// dropRoutes removes a deleted service's routes record, which was kept only to notify gateways.
-func (h *housekeeper) dropRoutes(ctx context.Context) error {
+// deleteRoutes removes a deleted service's routes record, which was kept to notify gateways.
+func (h *housekeeper) deleteRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
-	_, err := h.op.apply(ctx, drop(key(service.KindRoutes, h.op.service), s.Routes.Version), checkDoc(service.KindDesired, h.op.service, s.Desired))
+	_, err := h.op.commit(ctx, deleteDoc(key(service.KindRoutes, h.op.service), s.Routes.Version), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
 	return err
 }
 
@@ -100,11 +100,11 @@ func (h *housekeeper) recordExits(ctx context.Context) error {
 		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
 			alert.Alert{Reason: "InstanceExited", Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
 	}
-	if _, err := h.op.apply(ctx, staged...); err != nil {
+	if _, err := h.op.commit(ctx, staged...); err != nil {
 		h.op.log.Warn("cannot record instance exit events", "service", h.op.service, "error", err)
 	}
 	for _, e := range list {
-		h.clocks.markExitsRecorded(service.SlotKey(e.Slot.ID, e.Revision.UID), e.Total)
+		h.timers.markExitsRecorded(service.SlotKey(e.Slot.ID, e.Revision.UID), e.Total)
 	}
 	return nil
 }

@@ -1,6 +1,6 @@
-// Package controller reconciles services with their desired state and maintains the membership of
-// hosts and gateways. It runs as a leader task, with one worker per service. All its effects go
-// through the store, [Hosts] and [Gateways], so that the crash-point harness can intercept them.
+// Package controller reconciles services with their desired state and maintains the lists of hosts
+// and gateways. It runs on the leader, with one worker per service. All its effects go through the
+// store, [Hosts] and [Gateways], so that tests can simulate a crash at each one.
 package controller
 
 import (
@@ -14,8 +14,8 @@ import (
 )
 
 // Hosts sends commands to hosts and reports their state. Commands are idempotent, and one that
-// returns an error may still have taken effect. Each carries an epoch, which increases with every
-// election. A host rejects epochs below the highest it has persisted, which locks out old leaders.
+// returns an error may still have taken effect. Each carries the leader's epoch. A host rejects
+// epochs below the highest it has persisted, which locks out old leaders.
 type Hosts interface {
 	// States returns the last reported state of every host seen by this leader, including disconnected
 	// ones, sorted by name.
@@ -32,7 +32,7 @@ type Hosts interface {
 	// in States. Stopping an unknown slot succeeds.
 	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
 	// Release lets a host that is shutting down exit. It has no effect on other hosts.
-	Release(ctx context.Context, e view.Epoch, host string, r service.Release) error
+	Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
 }
 
 // Gateways distributes route tables to gateways and reports their state.
@@ -53,13 +53,13 @@ type Verdicts interface {
 	Changed() <-chan struct{}
 }
 
-// Verdict says whether an instance is healthy enough to receive traffic.
+// Verdict reports whether an instance is healthy enough to receive traffic.
 type Verdict struct {
 	Ready bool
-	// WasReady is true if the instance has ever been ready. Clients route around later failures, so
-	// those need not block an operation.
+	// WasReady is true if the instance has ever been ready. Some operations accept that, because
+	// clients route around instances that fail later.
 	WasReady bool
-	// NoEvidence is true if nothing is reporting on the instance's health. If ready, it stays ready.
+	// NoEvidence is true if there is no health data for the instance. This does not clear Ready.
 	NoEvidence bool
 	Reason     string // why the instance is not known to be ready
 }
@@ -67,20 +67,21 @@ type Verdict struct {
 // noopVerdicts treats every instance as ready.
 type noopVerdicts struct{}
 
-func (noopVerdicts) Lookup(string, string) Verdict { return Verdict{Ready: true, WasReady: true} }
+func (noopVerdicts) Lookup(service, instance string) Verdict {
+	return Verdict{Ready: true, WasReady: true}
+}
 
 func (noopVerdicts) Changed() <-chan struct{} { return nil }
 
-// Callers tracks the clients that bypass gateways and pick instances from a view, which is a
-// service's published list of endpoints.
+// Callers tracks the clients that bypass gateways and pick instances from a service's view.
 type Callers interface {
 	// ViewReflects reports whether the service's published view includes the routes of the given commit
 	// or a later one, and if not, why.
 	ViewReflects(service string, commit uint64) (reason string, ok bool)
 	// Withdraw removes instances from the view ahead of a planned stop.
 	Withdraw(service string, instances []string)
-	// MayPick returns the callers whose cached views may still include any of the instances.
-	MayPick(service string, instances []string) routing.StaleCallers
+	// StaleCallers returns the callers whose cached views may still include any of the instances.
+	StaleCallers(service string, instances []string) routing.StaleCallers
 	// Changed returns a channel that is closed when the result of ViewReflects may have changed.
 	Changed() <-chan struct{}
 }
@@ -88,10 +89,13 @@ type Callers interface {
 // noopCallers implements Callers for a cluster in which all requests go through gateways.
 type noopCallers struct{}
 
-func (noopCallers) ViewReflects(string, uint64) (string, bool) { return "", true }
+// ViewReflects always reports the view as up to date, since no client depends on it.
+func (noopCallers) ViewReflects(string, uint64) (reason string, ok bool) { return "", true }
 
-func (noopCallers) Withdraw(string, []string) {}
+// Withdraw does nothing, since there is no view to remove the instances from.
+func (noopCallers) Withdraw(service string, instances []string) {}
 
-func (noopCallers) MayPick(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
+// StaleCallers returns no callers, since none caches a view.
+func (noopCallers) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
 
 func (noopCallers) Changed() <-chan struct{} { return nil }

@@ -21,7 +21,7 @@ func (r *fixture) overwriteRoutes(name, revision string) {
 	var routes service.Routes
 	decode(r.t, doc, &routes)
 	uid := r.revision(revision).UID
-	routes.Plan.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{uid}}}
+	routes.Current.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{uid}}}
 	r.put(store.Key{Kind: service.KindRoutes, Name: name}, doc.Version, routes)
 }
 
@@ -30,8 +30,8 @@ func (r *fixture) overwriteRoutes(name, revision string) {
 func (r *fixture) checkCatalogMatchesRoutes(name string) {
 	c, p := r.catalog(name), service.Routes{}
 	p, _ = get[service.Routes](r, service.KindRoutes, name)
-	if len(p.Plan.Splits) == 0 || p.Plan.Splits[0].Revision != service.Primary(c.Traffic) {
-		r.t.Errorf("catalog traffic = %s, but published routes = %s", c.Serving(), service.PlanText(p.Plan))
+	if len(p.Current.Splits) == 0 || p.Current.Splits[0].Revision != service.Primary(c.Traffic) {
+		r.t.Errorf("catalog traffic = %s, but published routes = %s", c.TrafficSummary(), service.RouteText(p.Current))
 	}
 }
 
@@ -39,7 +39,7 @@ func TestDeploy_FinalizeRepublishesChangedRoutes(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		p := &faultStore{from: writes(service.KindRevision, "hello-00002")}
 		edited := false
-		p.hook = func(n int, a store.Apply) {
+		p.hook = func(n int, a store.Transaction) {
 			if n == 6 { // the routes are acknowledged, and the catalog is written next
 				edited = true
 				r.overwriteRoutes("hello", "hello-00001")
@@ -61,8 +61,8 @@ func TestDeploy_FinalizeRepublishesChangedRoutes(t *testing.T) {
 func TestRollback_RecordsOnlyPublishedRoutes(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		var requested, edited bool
-		p := &faultStore{from: func(a store.Apply) bool { return requested && writes(service.KindRoutes, "hello")(a) }}
-		p.hook = func(n int, a store.Apply) {
+		p := &faultStore{from: func(a store.Transaction) bool { return requested && writes(service.KindRoutes, "hello")(a) }}
+		p.hook = func(n int, a store.Transaction) {
 			if n == 2 { // the routes are acknowledged, and the catalog is written next
 				edited = true
 				r.overwriteRoutes("hello", "hello-00002")
@@ -90,9 +90,9 @@ func TestRollback_RecordsOnlyPublishedRoutes(t *testing.T) {
 func TestDeploy_UndoWaitsForGateways(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		p := &faultStore{from: writes(service.KindRevision, "hello-00002"), at: 7, mode: errorBeforeCommit}
-		p.hook = func(n int, _ store.Apply) {
+		p.hook = func(n int, _ store.Transaction) {
 			if n == 6 { // the routes are acknowledged, and the catalog is written next
-				r.gateways.Gateway("g1").Lag(2 * time.Second)
+				r.gateways.Gateway("g1").SetLag(2 * time.Second)
 			}
 		}
 		r.startKillable(p)
@@ -113,7 +113,7 @@ func TestExclusive_AllGatewaysQueueBeforeStop(t *testing.T) {
 		r.start(options{})
 		r.deployExclusive("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g2").Lag(2 * time.Second)
+		r.gateways.Gateway("g2").SetLag(2 * time.Second)
 		r.deployExclusive("hello", "two")
 		r.within(10*time.Second, "the old revision stops", func() bool {
 			if len(r.live("hello-00001")) > 0 {
@@ -121,7 +121,7 @@ func TestExclusive_AllGatewaysQueueBeforeStop(t *testing.T) {
 			}
 			for _, g := range []string{"g1", "g2"} {
 				if route, _ := r.gateways.Gateway(g).Table().Route("hello"); !route.Splits[0].Hold {
-					t.Errorf("gateway %s does not queue requests: %s", g, service.PlanText(route))
+					t.Errorf("gateway %s does not queue requests: %s", g, service.RouteText(route))
 				}
 			}
 			return true
@@ -152,10 +152,10 @@ func TestDeploy_ResumeReassignsLostSlot(t *testing.T) {
 // hookStore calls hooks before and after each Apply.
 type hookStore struct {
 	store.Store
-	before, after func(a store.Apply)
+	before, after func(a store.Transaction)
 }
 
-func (b *hookStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (b *hookStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	b.before(a)
 	res, err := b.Store.Apply(ctx, a)
 	b.after(a)
@@ -165,18 +165,18 @@ func (b *hookStore) Apply(ctx context.Context, a store.Apply) (store.Result, err
 func TestDeploy_FinalizeRetriesOnConcurrentWrite(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		records := 0
-		recorded := func(a store.Apply) bool {
+		recorded := func(a store.Transaction) bool {
 			return writes(service.KindRevision, "hello-00002")(a) && writes(service.KindCatalog, "hello")(a)
 		}
 		b := &hookStore{
-			before: func(a store.Apply) {
+			before: func(a store.Transaction) {
 				if recorded(a) {
 					if records++; records == 2 { // the first commit creates the revision, the second finalizes it
 						r.overwriteRoutes("hello", "hello-00001")
 					}
 				}
 			},
-			after: func(a store.Apply) {
+			after: func(a store.Transaction) {
 				if recorded(a) && records >= 2 {
 					r.checkCatalogMatchesRoutes("hello")
 				}

@@ -21,18 +21,18 @@ type journal struct {
 	store      store.Store
 }
 
-// Save atomically commits r, its progress events and the staged writes, provided that the stored
-// record is still at version. It returns the record's new version.
-func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
+// Save atomically commits the saga record, its progress events and the staged writes. It fails unless
+// the stored record is at expectedVersion. It returns the record's new version.
+func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint64, staged []any) (uint64, error) {
 	before := j.op.snapshot().Saga(r.ID)
 	for _, a := range progressEvents(before.Value, r) {
 		staged = append(staged, j.op.eventWrite(r, "step", a))
 	}
 	k := key(service.KindSaga, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {
-		staged = append(staged, drop(k, version)) // a finished deletion removes its own record
+		staged = append(staged, deleteDoc(k, expectedVersion)) // a finished deletion removes its own record
 	} else {
-		staged = append(staged, put(k, version, r))
+		staged = append(staged, put(k, expectedVersion, r))
 	}
 	if r.Kind == service.WorkDelete {
 		// A teardown erases the history, so it must not add to it.
@@ -42,47 +42,48 @@ func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, stage
 		})
 	}
 	if r.State != saga.Running && r.State != saga.Done {
-		staged = append(staged, essential{}) // failures must be recorded even when disk space is low
+		staged = append(staged, useReservedSpace{}) // failures must be recorded even when disk space is low
 	}
-	return j.op.apply(ctx, staged...)
+	return j.op.commit(ctx, staged...)
 }
 
+// Load reads a saga's record and its store version. The version is zero if there is no record.
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
 	r, version, found, err := records.Get[saga.Record](ctx, j.store, service.KindSaga, id)
 	if !found {
 		return r, 0, err
 	}
-	return r, version, j.leadership.Wait(ctx, version)
+	return r, version, j.leadership.WaitIndexed(ctx, version)
 }
 
-// progressEvents returns the events that describe the change from before to after.
-func progressEvents(before, after saga.Record) (out alert.List) {
+// progressEvents returns the events that describe a saga's progress from oldRecord to newRecord.
+func progressEvents(oldRecord, newRecord saga.Record) (out alert.List) {
 	add := func(reason alert.Reason, template string, values ...any) {
-		a := alert.New(reason, "{kind}", after.Kind)
-		if after.Kind == service.WorkCollect {
+		a := alert.New(reason, "{kind}", newRecord.Kind)
+		if newRecord.Kind == service.WorkCollect {
 			a.Message = "cleanup"
 		}
-		out = append(out, a.And(template, values...))
+		out = append(out, a.Append(template, values...))
 	}
-	for i, s := range after.Steps {
-		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
+	for i, s := range newRecord.Steps {
+		if s.State == "done" && (i >= len(oldRecord.Steps) || oldRecord.Steps[i].State != "done") {
 			add("StepDone", " step \"{step}\" done: {result}", s.Name, s.Text)
 			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}
-	if after.PauseReason != "" && after.PauseReason != before.PauseReason {
-		add("OperationPaused", ": {cause}", after.PauseReason)
+	if newRecord.PauseReason != "" && newRecord.PauseReason != oldRecord.PauseReason {
+		add("OperationPaused", ": {cause}", newRecord.PauseReason)
 	}
-	if before.State == after.State {
+	if oldRecord.State == newRecord.State {
 		return out
 	}
-	switch after.State {
+	switch newRecord.State {
 	case saga.Compensating:
-		add("StepFailed", " failed at step {step}: {error}", after.FailedStep, after.Error)
+		add("StepFailed", " failed at step {step}: {error}", newRecord.FailedStep, newRecord.Error)
 	case saga.Waiting:
-		add("RetryScheduled", " will be retried in {backoff}", after.Backoff)
+		add("RetryScheduled", " will be retried in {backoff}", newRecord.Backoff)
 	case saga.Superseded, saga.Failed:
-		add("OperationEnded", " was abandoned; original cause: {error}", after.Error)
+		add("OperationEnded", " was abandoned; original cause: {error}", newRecord.Error)
 	}
 	return out
 }

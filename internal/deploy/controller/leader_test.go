@@ -27,7 +27,7 @@ type stalledStore struct {
 	written int  // successful writes since being deposed
 }
 
-func (a *stalledStore) Apply(ctx context.Context, ap store.Apply) (store.Result, error) {
+func (a *stalledStore) Apply(ctx context.Context, ap store.Transaction) (store.Result, error) {
 	a.mu.Lock()
 	stalled := a.stalled
 	a.mu.Unlock()

@@ -87,15 +87,15 @@ func TestHostNames_ArePublishedAndReleased(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.put(store.Key{Kind: service.KindHostName, Name: "shop.example.com"}, 0, service.HostClaim{Service: "hello"})
+		r.put(store.Key{Kind: service.KindHostName, Name: "shop.example.com"}, 0, service.HostNameClaim{Service: "hello"})
 		r.write("hello", func(d *service.Desired) { d.HostNames = []string{"shop.example.com"} })
 		r.within(5*time.Second, "the host name is routed", func() bool {
 			route, _ := r.gateways.Gateway("g1").Table().Route("hello")
-			return slices.Contains(route.Hosts, "shop.example.com") && slices.Contains(r.catalog("hello").Hosts, "shop.example.com")
+			return slices.Contains(route.Hosts, "shop.example.com") && slices.Contains(r.catalog("hello").HostNames, "shop.example.com")
 		})
 		r.write("hello", func(d *service.Desired) { d.HostNames = nil })
 		r.within(10*time.Second, "the host name is released", func() bool {
-			_, claimed := get[service.HostClaim](r, service.KindHostName, "shop.example.com")
+			_, claimed := get[service.HostNameClaim](r, service.KindHostName, "shop.example.com")
 			return !claimed
 		})
 	})
@@ -195,7 +195,7 @@ func TestDelete_KeepsConcurrentDeploy(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		erased := 0
 		p := &faultStore{}
-		p.hook = func(_ int, a store.Apply) {
+		p.hook = func(_ int, a store.Transaction) {
 			if len(a.Writes) > 50 && a.OnlyDeletes() {
 				if erased++; erased == 2 { // the history is being erased
 					r.deploy("hello", "two")

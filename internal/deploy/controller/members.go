@@ -23,9 +23,9 @@ import (
 // membership maintains the stored lists of gateways and hosts.
 type membership struct {
 	leadership *leader.Term
-	mirror     *mirror
+	cache      *storeCache
 	writer     *writer
-	clocks     *clocks
+	timers     *timers
 	cluster    *cluster
 	recovery   *recovery
 	hosts      Hosts
@@ -35,14 +35,14 @@ type membership struct {
 	log        *slog.Logger
 
 	// Used only by watchMembers.
-	absent  map[string]time.Duration // how long each gateway has been unreachable
-	unknown map[string]bool          // connected gateways that were not members at the last check
-	lost    map[string]bool          // hosts that were lost at the last check
+	unreachableFor map[string]time.Duration // how long each gateway has been unreachable
+	unregistered   map[string]bool          // connected gateways that had no record at the last check
+	lostHosts      map[string]bool          // hosts that were lost at the last check
 }
 
-// AdmitGateway stores a connecting gateway and its route table versions, and returns the epoch that
-// identifies this leader's term. No routes may be sent to the gateway before it returns. It fails
-// with errcode.Unavailable if this replica is not the leader.
+// AdmitGateway registers a connecting gateway and returns the leader's epoch. No routes may be sent
+// to the gateway before it returns. It fails with errcode.Unavailable if this replica is not the
+// leader.
 func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
@@ -53,18 +53,18 @@ func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (
 
 // admitGateway stores the gateway's registration and returns the leader's epoch.
 func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
-	if err := m.recovery.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil {
+	if err := m.recovery.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil {
 		return view.Epoch{}, err
 	}
-	m.recovery.observeTable(g)
+	m.recovery.detectRestoreByTable(g)
 	// An earlier leader can only have published a later commit if the store has lost it.
 	if v := g.Serving; v.Incarnation == m.leadership.Epoch().Incarnation && v.Epoch < m.leadership.FirstEpoch && v.Counter >= m.leadership.FirstCommit {
-		if err := m.recovery.withholdRestoredRoutes(ctx, m.mirror.all()...); err != nil {
+		if err := m.recovery.withholdRestoredRoutes(ctx, m.cache.serviceSnapshots()...); err != nil {
 			return view.Epoch{}, err
 		}
 	}
 	for {
-		old := m.mirror.gatewayRecord(g.Name)
+		old := m.cache.gatewayRecord(g.Name)
 		next := service.Gateway{
 			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
 			Serving: g.Serving, Persisted: g.Persisted, Joined: cmp.Or(old.Value.Joined, time.Now()),
@@ -72,7 +72,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		if old.Version != 0 && next == old.Value {
 			return m.leadership.Epoch(), nil
 		}
-		_, err := m.writer.apply(ctx, put(key(service.KindGateway, g.Name), old.Version, next))
+		_, err := m.writer.commit(ctx, put(key(service.KindGateway, g.Name), old.Version, next))
 		if err == nil {
 			return m.leadership.Epoch(), nil
 		}
@@ -82,28 +82,28 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 	}
 }
 
-// AdmitHost registers a connecting host and returns the epoch that identifies this leader's term.
-// peerEpoch, the highest epoch that the host has saved, is used to detect a restored store.
+// AdmitHost registers a connecting host and returns the leader's epoch. peerEpoch is the highest
+// epoch that the host has seen; it can reveal that the store was restored from a backup.
 func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view.Epoch) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return view.Epoch{}, err
 	}
-	if err := t.recovery.observeEpoch(ctx, "host "+h.Name, peerEpoch); err != nil {
+	if err := t.recovery.detectRestoreByEpoch(ctx, "host "+h.Name, peerEpoch); err != nil {
 		return view.Epoch{}, err
 	}
-	if err := t.members.checkAddress(t.mirror.hostRecord(h.Name).Value, h); err != nil {
+	if err := t.members.checkAddressChange(t.cache.hostRecord(h.Name).Value, h); err != nil {
 		return view.Epoch{}, err
 	}
 	h.IPConfirmed = false
 	for {
-		old := t.mirror.hostRecord(h.Name)
+		old := t.cache.hostRecord(h.Name)
 		h.Draining = old.Value.Draining
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
 			return t.leadership.Epoch(), nil
 		}
-		_, err := t.writer.apply(ctx, put(key(service.KindHost, h.Name), old.Version, h))
+		_, err := t.writer.commit(ctx, put(key(service.KindHost, h.Name), old.Version, h))
 		if err == nil {
 			return t.leadership.Epoch(), nil
 		}
@@ -113,50 +113,50 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	}
 }
 
-// AdmitProber returns an error if this replica cannot accept a connecting health prober. peerEpoch,
-// the latest leadership term that the prober has seen, is used to detect a restored store.
+// AdmitProber returns an error if this replica cannot accept a connecting prober. peerEpoch is the
+// highest epoch that the prober has seen; it can reveal that the store was restored from a backup.
 func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch view.Epoch) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
 	}
-	return t.recovery.observeEpoch(ctx, "prober "+name, peerEpoch)
+	return t.recovery.detectRestoreByEpoch(ctx, "prober "+name, peerEpoch)
 }
 
-// trackLostHosts logs hosts that are newly considered lost. When one reconnects or is retired, sagas
-// that failed to undo their changes are retried at once, as they may have needed that host.
+// trackLostHosts logs hosts that have just been declared lost. When a lost host reconnects or is
+// retired, it triggers a retry of all failed undo steps, which may have needed that host.
 func (m *membership) trackLostHosts() {
 	w, now := m.cluster.world(), map[string]bool{} // true for hosts that are lost and not retired
 	for name := range w.Expired {
-		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lost[name] && !w.Hosts[name].Left && !w.Revoked[name] {
+		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lostHosts[name] && !w.Hosts[name].Left && !w.Revoked[name] {
 			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: fairlead hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
 		}
 	}
-	for name := range m.lost {
-		if m.lost[name] && !now[name] {
-			m.clocks.retryUndosNow()
+	for name := range m.lostHosts {
+		if m.lostHosts[name] && !now[name] {
+			m.timers.retryUndosNow()
 		}
 	}
-	m.lost = now
+	m.lostHosts = now
 }
 
 // DeregisterGateway removes a gateway that has shut down cleanly.
 func (c *Controller) DeregisterGateway(ctx context.Context, name string) error {
-	if t := c.current(); t != nil {
+	if t := c.currentTerm(); t != nil {
 		return t.members.removeGateway(ctx, name, "shut down")
 	}
-	return c.elector.NotLeading()
+	return c.elector.NotLeaderError()
 }
 
-// RetireGateway removes a gateway that an operator has confirmed to be stopped. It fails with
-// errcode.NotFound for an unknown gateway, and with errcode.Conflict for a reachable one, whose
-// routes would otherwise go untracked. The given writes are committed atomically with the retirement.
+// RetireGateway removes a gateway that an operator has confirmed to be stopped, and commits
+// extraWrites in the same transaction. It fails with errcode.NotFound for an unknown gateway, and
+// with errcode.Conflict for one that is still reachable.
 func (c *Controller) RetireGateway(ctx context.Context, name string, extraWrites ...store.Write) error {
-	t := c.current()
+	t := c.currentTerm()
 	if t == nil {
-		return c.elector.NotLeading()
+		return c.elector.NotLeaderError()
 	}
-	if t.mirror.gatewayRecord(name).Version == 0 {
+	if t.cache.gatewayRecord(name).Version == 0 {
 		return errcode.New(errcode.NotFound, "to list gateways, run: fairlead gateways", "gateway %q not found", name)
 	}
 	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && gatewayReachable(s) }) {
@@ -169,16 +169,14 @@ func gatewayReachable(s routing.GatewayState) bool {
 	return s.Connected && s.SinceLastSeen < fleet.UnreachableAfter
 }
 
-// readmitGateways registers gateways that were removed while unreachable and then resumed on their
-// old connection. A gateway must be present in two consecutive checks, because one that deregisters
-// remains visible briefly.
+// readmitGateways re-registers removed gateways that have recovered on their old connection.
 func (m *membership) readmitGateways(ctx context.Context) {
 	seen := map[string]bool{}
 	for _, s := range m.gateways.States() {
-		if ctx.Err() != nil || !gatewayReachable(s) || m.mirror.gatewayRecord(s.Name).Version != 0 {
+		if ctx.Err() != nil || !gatewayReachable(s) || m.cache.gatewayRecord(s.Name).Version != 0 {
 			continue
 		}
-		if !m.unknown[s.Name] {
+		if !m.unregistered[s.Name] { // wait one check: a gateway that deregisters stays visible briefly
 			seen[s.Name] = true
 			continue
 		}
@@ -188,16 +186,16 @@ func (m *membership) readmitGateways(ctx context.Context) {
 			m.log.Warn("cannot re-register gateway", "gateway", s.Name, "error", err)
 		}
 	}
-	m.unknown = seen
+	m.unregistered = seen
 }
 
 func (m *membership) removeGateway(ctx context.Context, name, reason string, extraWrites ...store.Write) error {
 	for {
-		old := m.mirror.gatewayRecord(name)
+		old := m.cache.gatewayRecord(name)
 		if old.Version == 0 {
 			return nil
 		}
-		_, err := m.writer.apply(ctx, drop(key(service.KindGateway, name), old.Version), extraWrites)
+		_, err := m.writer.commit(ctx, deleteDoc(key(service.KindGateway, name), old.Version), extraWrites)
 		if err == nil {
 			m.log.Info("gateway removed", "gateway", name, "reason", reason)
 			m.alerts.resolveGateway(name)
@@ -216,7 +214,7 @@ func (m *membership) watchMembers(ctx context.Context) {
 		retry.Sleep(ctx, memberCheckInterval)
 		now := time.Now()
 		m.expireGateways(ctx, now.Sub(last))
-		m.recovery.observeGatewayEpochs(ctx)
+		m.recovery.checkGatewayEpochs(ctx)
 		m.readmitGateways(ctx)
 		m.trackLostHosts()
 		m.updateAlerts()
@@ -244,12 +242,12 @@ func (m *membership) expireGateways(ctx context.Context, sinceLastCheck time.Dur
 	for _, g := range known {
 		switch {
 		case !g.Stale():
-			delete(m.absent, g.Name)
+			delete(m.unreachableFor, g.Name)
 			continue
 		case 2*reachable > len(known)-1:
-			m.absent[g.Name] += sinceLastCheck
+			m.unreachableFor[g.Name] += sinceLastCheck
 		}
-		if m.absent[g.Name] < absenceTimeout {
+		if m.unreachableFor[g.Name] < absenceTimeout {
 			continue
 		}
 		if err := m.removeGateway(ctx, g.Name, "unreachable for an hour while other gateways were reachable"); err != nil {
@@ -258,14 +256,14 @@ func (m *membership) expireGateways(ctx context.Context, sinceLastCheck time.Dur
 			}
 			continue
 		}
-		delete(m.absent, g.Name)
+		delete(m.unreachableFor, g.Name)
 	}
 }
 
 // persistAcks stores the route table versions that gateways have acknowledged.
 func (m *membership) persistAcks(ctx context.Context) {
 	for _, g := range m.cluster.knownGateways() {
-		old := m.mirror.gatewayRecord(g.Name)
+		old := m.cache.gatewayRecord(g.Name)
 		if g.State == nil || old.Version == 0 || g.State.Serving.IsZero() {
 			continue
 		}
@@ -274,26 +272,120 @@ func (m *membership) persistAcks(ctx context.Context) {
 		if next == old.Value {
 			continue
 		}
-		if _, err := m.writer.apply(ctx, put(key(service.KindGateway, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
+		if _, err := m.writer.commit(ctx, put(key(service.KindGateway, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot store the gateway's acknowledged route table version", "gateway", g.Name, "error", err)
 		}
 	}
 }
 
-// checkAddress rejects a connecting host h that has instances, if its IP differs from the recorded
-// one and is unverified. Such a change could redirect the instances' traffic to another machine.
-func (m *membership) checkAddress(recorded, h fleet.Host) error {
-	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || m.mirror.slotsOn(h.Name) == 0 {
+// checkAddressChange rejects an unverified change of IP address by a host that has instances. Such a
+// change could redirect the instances' traffic to another machine.
+func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
+	if recorded.Name == "" || recorded.IP == connecting.IP || connecting.IPConfirmed || m.cache.countSlotsOn(connecting.Name) == 0 {
 		return nil
 	}
 	return errcode.New(errcode.Forbidden, "",
-		"host %s has instances at %s and does not connect from %s; start it with --advertise %[2]s and run "+
-			"`fairlead hosts drain %[1]s` before changing its address", h.Name, recorded.IP, h.IP)
+		"host %s has instances at %s and cannot change to the unverified address %s; start it with --advertise %[2]s and run "+
+			"`fairlead hosts drain %[1]s` before changing its address", connecting.Name, recorded.IP, connecting.IP)
 }
 
 func (m *membership) updateAlerts() {
 	w := m.cluster.world()
-	hosts, unreachable := hostAlerts(m.mirror, w, time.Since(m.cluster.termStart))
-	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.mirror, w), corruptRecordAlerts(m.mirror))...)
+	hosts, unreachable := hostAlerts(m.cache, w, time.Since(m.cluster.termStart))
+	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))
 }
+
+// RetireHost records an operator's confirmation that a host will not return. Its instances are
+// replaced, and operations stop waiting for it. extraWrites are committed in the same transaction.
+//
+// It fails with errcode.NotFound for an unknown host, errcode.Conflict for a connected one, and
+// errcode.Unavailable while its instances may still be serving. A revoked host gets no traffic, so it
+// can be retired immediately.
+func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ...store.Write) error {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return err
+	}
+	// Read the store, because the cache may not have a revocation that was just acknowledged.
+	_, err = c.cfg.Store.Get(ctx, key(service.KindRevoked, revokedHostPrefix+name))
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return fmt.Errorf("cannot retire host %s: %w", name, err)
+	}
+	revoked := err == nil
+	for {
+		old := t.cache.hostRecord(name)
+		if old.Version == 0 || old.Value.Retired {
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
+		}
+		if err := t.members.checkRetirable(name); err != nil && !revoked {
+			return err
+		}
+		next := old.Value
+		next.Retired, next.Draining = true, false
+		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next), extraWrites)
+		if err == nil {
+			c.cfg.Logger.Info("host retired", "host", name)
+			return nil
+		}
+		if !errors.Is(err, saga.ErrStale) {
+			return fmt.Errorf("cannot retire host %s: %w", name, err)
+		}
+	}
+}
+
+// DrainHost starts or cancels a drain. A draining host gets no new instances, and its existing ones
+// move to other hosts. DrainHost is idempotent and fails with errcode.NotFound for an unknown host.
+func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) error {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return err
+	}
+	for {
+		old := t.cache.hostRecord(name)
+		if old.Version == 0 || old.Value.Retired {
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
+		}
+		if old.Value.Draining == drain {
+			return nil
+		}
+		next := old.Value
+		next.Draining = drain
+		_, err := t.writer.commit(ctx, put(key(service.KindHost, name), old.Version, next))
+		if err == nil {
+			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
+			return nil
+		}
+		if !errors.Is(err, saga.ErrStale) {
+			return fmt.Errorf("cannot change the drain state of host %s: %w", name, err)
+		}
+	}
+}
+
+// checkRetirable returns an error if the host is connected or its instances may still be serving.
+func (m *membership) checkRetirable(name string) error {
+	absent := time.Since(m.cluster.termStart)
+	for _, h := range m.hosts.States() {
+		if h.Name != name {
+			continue
+		}
+		if h.Connected {
+			return errcode.New(errcode.Conflict, "stop its `fairlead host` process first; its instances then move to other hosts",
+				"cannot retire host %s: it is connected and runs %s", name, plural(len(slices.DeleteFunc(slices.Clone(h.Instances), hasExited)), "instance"))
+		}
+		if h.Left {
+			return nil
+		}
+		absent = min(h.SinceLastSeen, absent)
+	}
+	if left := hostLeaseTTL - absent; left > 0 {
+		return errcode.New(errcode.Unavailable, fmt.Sprintf("try again in %s", left.Round(time.Second)),
+			"cannot retire host %s yet: it has been unreachable for less than %s, so its instances may still be serving", name, hostLeaseTTL)
+	}
+	if g := m.timers.refreshHostContacts(m.cluster.knownGateways())[name]; g != "" {
+		return errcode.New(errcode.Unavailable, "stop its `fairlead host` process first", "cannot retire host %s: it is still serving requests through gateway %s", name, g)
+	}
+	return nil
+}
+
+func hasExited(i fleet.Instance) bool { return i.State == fleet.InstanceExited }

@@ -151,7 +151,7 @@ func TestRetireGateway_ResumedGatewayIsReadmitted(t *testing.T) {
 		if _, ok := get[service.Gateway](r, service.KindGateway, "g2"); ok {
 			t.Error("g2 was re-registered while unreachable")
 		}
-		r.gateways.Gateway("g2").Resume()
+		r.gateways.Gateway("g2").HealWithoutReconnect()
 		r.within(10*time.Second, "g2 is re-registered", func() bool {
 			_, ok := get[service.Gateway](r, service.KindGateway, "g2")
 			return ok
@@ -197,7 +197,7 @@ func TestDeploy_WaitsForJoiningGateway(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g1").Lag(2 * time.Second)
+		r.gateways.Gateway("g1").SetLag(2 * time.Second)
 		r.deploy("hello", "two")
 		r.within(10*time.Second, "the routes are published", func() bool {
 			return r.deploySaga("hello").Effects["published"] != "" && r.deploySaga("hello").Subject == "hello-00002"
@@ -254,7 +254,7 @@ func TestReconcile_ParksSagaOfNewerVersion(t *testing.T) {
 		a.stop()
 		s := r.deploySaga("hello")
 		doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindSaga, Name: s.ID})
-		s.State, s.Definition = saga.Running, 99
+		s.State, s.DefinitionVersion = saga.Running, 99
 		r.put(doc.Key, doc.Version, s)
 		b := r.start(options{})
 		r.within(10*time.Second, "the new leader requests manual action", func() bool { return contains(b.NeedsOperator("hello"), "version 99") })
@@ -499,7 +499,7 @@ func TestRetireHost_NewLeaderMovesSlotsPromptly(t *testing.T) {
 func TestRetireGateway_CanceledReadmissionIsNotLogged(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
 		var resumed atomic.Bool
-		p := &faultStore{at: 1, mode: crashBefore, from: func(a store.Apply) bool {
+		p := &faultStore{at: 1, mode: crashBefore, from: func(a store.Transaction) bool {
 			return resumed.Load() && writes(service.KindGateway, "g2")(a)
 		}}
 		log := &logBuffer{}
@@ -515,7 +515,7 @@ func TestRetireGateway_CanceledReadmissionIsNotLogged(t *testing.T) {
 			r.t.Fatal(err)
 		}
 		resumed.Store(true)
-		r.gateways.Gateway("g2").Resume()
+		r.gateways.Gateway("g2").HealWithoutReconnect()
 		r.within(10*time.Second, "the readmission is interrupted", func() bool { return p.count() > 0 })
 		<-c.done
 		if log.has("re-registered") {

@@ -42,7 +42,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		sagaAttempts:      counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
 		repairs:           counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
 
-		sagaFailures:     counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
+		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 	}

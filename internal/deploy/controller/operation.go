@@ -13,10 +13,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// operation is one run of a saga, or one repair, for one service. It provides what every kind of
-// work needs: reading and writing the service's records, and waiting for a condition.
+// operation is one unit of work on one service, such as a deploy attempt or a route repair. It
+// provides what all such work needs: access to the service's records, and waiting for a condition.
 type operation struct {
-	mirror   *mirror
+	cache    *storeCache
 	writer   *writer
 	cluster  *cluster
 	hosts    Hosts
@@ -34,20 +34,21 @@ type operation struct {
 // world returns the current state of all hosts, instances and gateways.
 func (o *operation) world() *service.World { return o.cluster.world() }
 
-// errDeadline is returned by await when the condition is not met in time.
-var errDeadline = errors.New("timed out")
+// errWaitTimeout is returned by operation.await when the condition is not met in time.
+var errWaitTimeout = errors.New("timed out")
 
 // condition reports whether a wait is over. It is evaluated on every relevant change; a positive
 // recheck also requests an evaluation after that delay.
 type condition func() (done bool, recheck time.Duration, err error)
 
-// await blocks until cond is met. It fails if limit elapses (errDeadline), cond fails, r is
-// interrupted or ctx is done. Undo steps pass a nil r, so that a newer request cannot interrupt them.
-func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration, cond condition) error {
-	deadline := time.Now().Add(limit)
+// await blocks until cond is met or fails. It also fails if ctx is done, the timeout elapses
+// (errWaitTimeout) or the saga run r is interrupted. Undo steps pass a nil r, so that a newer request
+// cannot interrupt them.
+func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duration, cond condition) error {
+	deadline := time.Now().Add(timeout)
 	for {
 		hosts, gateways, verdicts := o.hosts.Changed(), o.gateways.Changed(), o.verdicts.Changed()
-		views, records := o.callers.Changed(), o.mirror.serviceChanged(o.service)
+		views, records := o.callers.Changed(), o.cache.serviceChanged(o.service)
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -62,7 +63,7 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 		}
 		left := time.Until(deadline)
 		if left <= 0 {
-			return errDeadline
+			return errWaitTimeout
 		}
 		if recheck <= 0 || recheck > pollInterval*5 {
 			recheck = pollInterval * 5
@@ -81,42 +82,43 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 	}
 }
 
-func (o *operation) snapshot() *service.Snapshot { return o.mirror.snapshot(o.service) }
+func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.service) }
 
-// apply atomically commits the staged writes and checks, and returns the commit's sequence.
-func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
+// commit stores the staged items in one transaction and returns its sequence number. See
+// writer.commit for the types of item.
+func (o *operation) commit(ctx context.Context, staged ...any) (uint64, error) {
 	if o.freesSpace {
-		staged = append(staged, essential{})
+		staged = append(staged, useReservedSpace{})
 	}
-	return o.writer.apply(ctx, staged...)
+	return o.writer.commit(ctx, staged...)
 }
 
-// eventWrite builds the store write that adds a to the event history, on behalf of saga r.
-func (o *operation) eventWrite(r saga.Record, kind string, a alert.Alert) store.Write {
-	return o.writer.eventWrite(o.service, r, kind, a)
+// eventWrite builds a store write that adds an event about saga r to the service's history.
+func (o *operation) eventWrite(r saga.Record, kind string, message alert.Alert) store.Write {
+	return o.writer.eventWrite(o.service, r, kind, message)
 }
 
-// serviceEventWrite builds the write that records a in the service's event history.
-func (o *operation) serviceEventWrite(kind string, a alert.Alert) store.Write {
-	return o.writer.serviceEventWrite(o.service, kind, a)
+// serviceEventWrite builds a store write that adds an event to the service's history.
+func (o *operation) serviceEventWrite(kind string, message alert.Alert) store.Write {
+	return o.writer.serviceEventWrite(o.service, kind, message)
 }
 
-// subject returns the revision that the running saga r acts on, such as the one being deployed.
-func (o *operation) subject(r *saga.Run) service.Doc[service.Revision] {
+// targetRevision returns the revision that the saga acts on, such as the one being deployed.
+func (o *operation) targetRevision(r *saga.Run) service.Doc[service.Revision] {
 	return o.snapshot().Revision(r.Record.Subject)
 }
 
-// exclusive reports whether old instances must stop before new ones start, because the named revision
-// or the one with the most traffic forbids overlap.
-func (o *operation) exclusive(name string) bool {
+// isExclusive reports whether old instances must stop before the revision's instances start. That is
+// so if either this revision or the one with the most traffic forbids overlap.
+func (o *operation) isExclusive(revision string) bool {
 	s := o.snapshot()
 	primary := service.Primary(s.Catalog.Value.Traffic)
-	return s.Revision(name).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
+	return s.Revision(revision).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
 }
 
-// awaitReports waits for the slots' hosts to tell a new leader which instances they run. A timeout is
-// not an error.
-func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
+// awaitReportsAfterElection gives the slots' hosts time to reconnect to a new leader and list their
+// instances. A timeout is not an error.
+func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	limit := reportTimeout - time.Since(o.cluster.termStart)
 	err := o.await(ctx, r, max(limit, 0), func() (bool, time.Duration, error) {
 		w := o.world()
@@ -125,7 +127,7 @@ func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []servi
 			return !h.Connected || !h.Reported
 		}), 0, nil
 	})
-	return ignoreError(err, errDeadline)
+	return ignoreError(err, errWaitTimeout)
 }
 
 // awaitFirstReports waits briefly for newly connected hosts to list their instances. Until then, the
@@ -136,5 +138,5 @@ func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []
 		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
 		return !slices.ContainsFunc(slots, pending), 0, nil
 	})
-	return ignoreError(err, errDeadline)
+	return ignoreError(err, errWaitTimeout)
 }

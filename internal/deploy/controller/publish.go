@@ -24,31 +24,32 @@ type publisher struct {
 	callers    Callers
 }
 
-// routesWrite builds the store write that publishes plan. It conflicts if s's routes are outdated.
-func (p *publisher) routesWrite(s *service.Snapshot, plan routetable.Route, sagaID, reason string) store.Write {
+// routesWrite builds the store write that publishes route. The write fails if the stored routes have
+// changed since the snapshot s was taken.
+func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
 		version = corruptRoutesVersion(s)
 	}
-	next := s.Publish(plan, sagaID, reason, p.op.world())
+	next := s.NextRoutesRecord(route, sagaID, reason, p.op.world())
 	next.At = time.Now()
 	return put(key(service.KindRoutes, s.Service), version, next)
 }
 
-// publish commits plan atomically with the saga's record, unless it is already published. It fails if
-// plan would dispatch requests to a revision with no live instance.
-func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Route) error {
+// publish commits route together with the saga's record, unless it is already published. It fails if
+// route would send requests to a revision with no live instance.
+func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.Route) error {
 	s := p.op.snapshot()
-	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SamePlan(s.Routes.Value.Plan, plan) {
+	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SameRouting(s.Routes.Value.Current, route) {
 		return nil
 	}
-	if rev := s.UnavailableRevision(plan, p.op.world()); rev != "" {
+	if rev := s.UnavailableRevision(route, p.op.world()); rev != "" {
 		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
-	r.SetEffect("published", service.PlanText(plan))
+	r.SetEffect("published", service.RouteText(route))
 	r.Stage(
-		p.routesWrite(s, plan, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
-		p.op.eventWrite(r.Record, "routes", routesPublishedEvent(plan)),
+		p.routesWrite(s, route, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
+		p.op.eventWrite(r.Record, "routes", routesPublishedEvent(route)),
 	)
 	if err := r.Checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot publish the routes: %w", err)
@@ -67,7 +68,7 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 		}
 		return last.Done, pollInterval, nil
 	})
-	if errors.Is(err, errDeadline) {
+	if errors.Is(err, errWaitTimeout) {
 		if len(last.Acknowledged)+len(last.Waiting) == 0 {
 			if len(last.Stale) == 0 {
 				return last, fmt.Errorf("the routes were not acknowledged within %s: no gateways are registered; start one with `fairlead gateway`", publishTimeout)
@@ -79,8 +80,7 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 	return last, err
 }
 
-// awaitPropagation waits until the gateways have acknowledged the current routes, and the endpoint
-// list published to clients reflects them.
+// awaitPropagation waits until both the gateways and the service's view have the current routes.
 func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	acks, err := p.awaitAcks(ctx, r)
 	if err != nil {
@@ -92,7 +92,7 @@ func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.
 		reason, ok = p.callers.ViewReflects(p.op.service, p.op.snapshot().Routes.Version)
 		return ok, pollInterval, nil
 	})
-	if errors.Is(err, errDeadline) {
+	if errors.Is(err, errWaitTimeout) {
 		return acks, fmt.Errorf("the service's endpoint list was not updated with the new routes within %s: %s", publishTimeout, reason)
 	}
 	return acks, err
@@ -111,20 +111,20 @@ func formatRejections(reasonByGateway map[string]string) string {
 // the gateways. It runs after failures, so newer requests do not interrupt it.
 func (p *publisher) revert(ctx context.Context, reason string) error {
 	s := p.op.snapshot()
-	want := s.CatalogRoutes()
-	published := s.Routes.Value.Plan
+	want := s.AppliedRoute()
+	published := s.Routes.Value.Current
 	if !s.Routes.Exists() {
 		if corruptRoutesVersion(s) == 0 && len(want.Splits) == 0 {
 			return nil // nothing was ever published
 		}
-	} else if routetable.SamePlan(published, want) {
+	} else if routetable.SameRouting(published, want) {
 		return p.awaitReachableAcks(ctx)
 	}
-	staged := []any{essential{}, p.routesWrite(s, want, "", reason)}
+	staged := []any{useReservedSpace{}, p.routesWrite(s, want, "", reason)}
 	if s.Catalog.Exists() {
-		staged = append(staged, checkDoc(service.KindCatalog, p.op.service, s.Catalog))
+		staged = append(staged, requireUnchanged(service.KindCatalog, p.op.service, s.Catalog))
 	}
-	if _, err := p.op.apply(ctx, staged...); err != nil {
+	if _, err := p.op.commit(ctx, staged...); err != nil {
 		return fmt.Errorf("cannot restore the previous routes: %w", err)
 	}
 	return p.awaitReachableAcks(ctx)
@@ -139,7 +139,7 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
 		return len(last.Waiting) == 0, pollInterval, nil
 	})
-	if errors.Is(err, errDeadline) {
+	if errors.Is(err, errWaitTimeout) {
 		return fmt.Errorf("timed out after %s waiting for gateways to apply the routes: %s", publishTimeout, last.Text())
 	}
 	return err
@@ -151,11 +151,11 @@ func (p *publisher) currentVersion() view.Version {
 	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
 }
 
-// stopQueueing restores the service's normal routes if this run made gateways queue requests.
+// stopQueueing restores the service's normal routes if this saga made gateways queue requests.
 func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	s := p.op.snapshot()
-	want := s.CatalogRoutes()
-	if s.Routes.Value.Saga != r.Record.ID || routetable.SamePlan(s.Routes.Value.Plan, want) {
+	want := s.AppliedRoute()
+	if s.Routes.Value.Saga != r.Record.ID || routetable.SameRouting(s.Routes.Value.Current, want) {
 		return nil
 	}
 	if err := p.publish(ctx, r, want); err != nil {
@@ -165,8 +165,7 @@ func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	return err
 }
 
-// staleGateways returns the names of the registered gateways that are unreachable.
-func (p *publisher) staleGateways() []string {
+func (p *publisher) unreachableGateways() []string {
 	var out []string
 	for _, g := range p.op.cluster.knownGateways() {
 		if g.Stale() {
@@ -176,15 +175,15 @@ func (p *publisher) staleGateways() []string {
 	return out
 }
 
-// routesPublishedEvent describes a publication of plan and lists the revisions that it routes to.
-func routesPublishedEvent(plan routetable.Route) alert.Alert {
+// routesPublishedEvent returns the event that records the publication of route.
+func routesPublishedEvent(route routetable.Route) alert.Alert {
 	var routed []string
-	for _, s := range plan.Splits {
+	for _, s := range route.Splits {
 		if !s.Hold {
 			routed = append(routed, s.Revision)
 		}
 	}
-	a := alert.New("RoutesPublished", "routes published: {routes}", service.PlanText(plan))
+	a := alert.New("RoutesPublished", "routes published: {routes}", service.RouteText(route))
 	a.Details["routed"] = strings.Join(routed, ", ")
 	return a
 }

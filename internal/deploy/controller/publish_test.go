@@ -18,7 +18,7 @@ func TestDeploy_WaitsForViewPublication(t *testing.T) {
 		r.deploy("hello", "one")
 		routed := func() bool {
 			routes, ok := get[service.Routes](r, service.KindRoutes, "hello")
-			return ok && len(routes.Plan.Splits) == 1
+			return ok && len(routes.Current.Splits) == 1
 		}
 		r.within(30*time.Second, "the routes are published", routed)
 		time.Sleep(25 * time.Second)

@@ -21,28 +21,28 @@ type readiness struct {
 	minReady time.Duration
 }
 
-// readyTracker tracks which of a revision's slots (instance placements) are ready. A slot is ready
-// once its process has been live for minReady without interruption.
+// readyTracker tracks which of a revision's slots are ready. A slot is ready once its process has
+// been live for minReady without interruption.
 type readyTracker struct {
 	minReady          time.Duration
 	rev               service.Revision
 	restartGeneration int32
-	since             map[string]liveInstance // by slot
-	// lines holds each slot's last reported output. It is retained because a crash-looping process is
-	// usually observed between exits, with no output.
-	lines map[string][]string
-	// eligible, if set, reports whether the instance also passes its health checks.
-	eligible func(instance string) (ok bool, reason string)
-	// verdictTimeout limits the wait for eligible after minReady has passed. The instance then counts
-	// as ready anyway. Zero means no limit.
-	verdictTimeout time.Duration
-	reasons        map[string]string // why each slot's instance is ineligible
-	// unevaluated reports whether the instance's health is still unknown. It is set if eligible is.
-	unevaluated func(instance string) bool
-	// unreachable holds the hosts that were unreachable at any time during the wait.
-	unreachable map[string]bool
-	// firstRestarts holds each slot's restart count when first seen.
-	firstRestarts map[string]int
+	liveInstances     map[string]liveInstance // by slot
+	// lastOutput holds each slot's last reported log lines. They are kept because the latest report of
+	// a crash-looping process usually has none.
+	lastOutput map[string][]string
+	// isHealthy, if set, reports whether the instance passes its health checks.
+	isHealthy func(instance string) (ok bool, reason string)
+	// healthTimeout limits the wait for health checks after minReady has passed. The instance then
+	// counts as ready anyway. Zero means no limit.
+	healthTimeout    time.Duration
+	unhealthyReasons map[string]string // by slot
+	// isHealthUnknown reports whether the instance lacks health data. It is set with isHealthy.
+	isHealthUnknown func(instance string) bool
+	// unreachableHosts holds the hosts that were unreachable at any time during the wait.
+	unreachableHosts map[string]bool
+	// initialRestarts holds each slot's restart count when first seen.
+	initialRestarts map[string]int
 	// exitedAt holds when each instance was first seen to have exited.
 	exitedAt map[string]time.Time
 }
@@ -52,66 +52,67 @@ type liveInstance struct {
 	since time.Time // when the instance became live
 }
 
-// newReadyTracker returns a tracker for rev. It ignores processes whose restart generation is below
-// restartGen, because a requested restart is replacing them.
-func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen int32) *readyTracker {
+// newReadyTracker returns a tracker for rev's instances. It ignores processes that predate restart
+// request number minRestartGen, because they are being replaced.
+func newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen int32) *readyTracker {
 	return &readyTracker{
-		minReady: minReady, rev: rev, restartGeneration: restartGen,
-		since: map[string]liveInstance{}, lines: map[string][]string{}, unreachable: map[string]bool{},
-		firstRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
+		minReady: minReady, rev: rev, restartGeneration: minRestartGen,
+		liveInstances: map[string]liveInstance{}, lastOutput: map[string][]string{}, unreachableHosts: map[string]bool{},
+		initialRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
 	}
 }
 
-// tracker is like newReadyTracker, but instances must also pass their health checks. If
-// acceptWasReady is true, it is enough that an instance passed them at some earlier time.
-func (rd *readiness) tracker(rev service.Revision, restartGen int32, acceptWasReady bool) *readyTracker {
-	w := newReadyTracker(rd.minReady, rev, restartGen)
-	w.reasons = map[string]string{}
-	w.unevaluated = func(instance string) bool {
+// newHealthTracker returns a tracker that counts an instance as ready once it has stayed up and
+// passes its health checks. With acceptWasReady, having passed them earlier is enough. Processes that
+// predate restart request number minRestartGen are ignored.
+func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
+	w := newReadyTracker(rd.minReady, rev, minRestartGen)
+	w.unhealthyReasons = map[string]string{}
+	w.isHealthUnknown = func(instance string) bool {
 		v := rd.verdicts.Lookup(rev.Service, instance)
 		return !v.Ready && v.NoEvidence
 	}
-	w.eligible = func(instance string) (bool, string) {
+	w.isHealthy = func(instance string) (bool, string) {
 		v := rd.verdicts.Lookup(rev.Service, instance)
 		return v.Ready || acceptWasReady && v.WasReady, v.Reason
 	}
 	return w
 }
 
-// revertVerdictTimeout limits the wait for health checks when the old revision is restarted after a
+// revertHealthTimeout limits the wait for health checks when the old revision is restarted after a
 // failed deploy, because gateways queue requests meanwhile.
-const revertVerdictTimeout = 15 * time.Second
+const revertHealthTimeout = 15 * time.Second
 
-// revertTracker tracks the readiness of an old revision that is restarted after a failed deploy. It
-// stops waiting for health checks after revertVerdictTimeout.
-func (rd *readiness) revertTracker(rev service.Revision) *readyTracker {
-	w := rd.tracker(rev, 0, false)
-	w.verdictTimeout = revertVerdictTimeout
+// newRevertTracker returns a tracker for an old revision that is restarted after a failed deploy. It
+// stops waiting for health checks after revertHealthTimeout.
+func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
+	w := rd.newHealthTracker(rev, 0, false)
+	w.healthTimeout = revertHealthTimeout
 	return w
 }
 
 // countReady returns the number of ready slots and the time until another may become ready.
 func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n int, recheck time.Duration) {
 	for _, s := range slots {
-		if i, ok := newest(w.rev.Processes(s.ID, world)); ok && len(i.LastLines) > 0 {
-			w.lines[s.ID] = i.LastLines
+		if i, ok := newestInstance(w.rev.Processes(s.ID, world)); ok && len(i.LastLines) > 0 {
+			w.lastOutput[s.ID] = i.LastLines
 		}
 		if !world.Hosts[s.Host].Reachable() {
-			w.unreachable[s.Host] = true
+			w.unreachableHosts[s.Host] = true
 		}
 		live, ok := findLive(w.rev.Processes(s.ID, world), s.Host, w.restartGeneration)
 		if h := world.Hosts[s.Host]; !ok || !h.Reachable() {
-			delete(w.since, s.ID)
+			delete(w.liveInstances, s.ID)
 			continue
 		}
-		seen, known := w.since[s.ID]
+		seen, known := w.liveInstances[s.ID]
 		if !known || seen.id != live.ID {
 			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}
-			w.since[s.ID] = seen
+			w.liveInstances[s.ID] = seen
 		}
 		left := w.minReady - max(time.Since(seen.since), live.LiveFor)
 		if left <= 0 {
-			if left += w.verdictTimeout; w.checkEligible(s, live) || w.verdictTimeout > 0 && left <= 0 {
+			if left += w.healthTimeout; w.checkHealth(s, live) || w.healthTimeout > 0 && left <= 0 {
 				n++
 				continue
 			}
@@ -123,23 +124,23 @@ func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n
 	return n, recheck
 }
 
-// checkEligible reports whether the instance may receive traffic, and records the reason if not.
-func (w *readyTracker) checkEligible(s service.Slot, i fleet.Instance) bool {
-	if w.eligible == nil {
+// checkHealth reports whether the instance may receive traffic, and records the reason if not.
+func (w *readyTracker) checkHealth(s service.Slot, i fleet.Instance) bool {
+	if w.isHealthy == nil {
 		return true
 	}
-	ok, reason := w.eligible(i.ID)
-	w.reasons[s.ID] = reason
+	ok, reason := w.isHealthy(i.ID)
+	w.unhealthyReasons[s.ID] = reason
 	if ok {
-		delete(w.reasons, s.ID)
+		delete(w.unhealthyReasons, s.ID)
 	}
 	return ok
 }
 
-// findLive returns a live instance on host, skipping any that predate restart request restartGen.
-func findLive(list []fleet.Instance, host string, restartGen int32) (fleet.Instance, bool) {
+// findLive returns a live instance on host whose RestartGeneration is at least minRestartGen.
+func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.Instance, bool) {
 	for _, i := range list {
-		if i.State == fleet.InstanceLive && i.Host == host && i.RestartGeneration >= restartGen {
+		if i.State == fleet.InstanceLive && i.Host == host && i.RestartGeneration >= minRestartGen {
 			return i, true
 		}
 	}
@@ -147,95 +148,96 @@ func findLive(list []fleet.Instance, host string, restartGen int32) (fleet.Insta
 }
 
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
-func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *readyTracker, timeout time.Duration) error {
+func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, tracker *readyTracker, timeout time.Duration) error {
 	var world *service.World
 	err := rd.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
 		world = rd.op.world()
-		n, recheck := w.countReady(slots, world)
+		n, recheck := tracker.countReady(slots, world)
 		if n == len(slots) {
 			return true, 0, nil
 		}
-		return false, recheck, w.fatal(slots, world)
+		return false, recheck, tracker.checkFatal(slots, world)
 	})
-	if !errors.Is(err, errDeadline) {
+	if !errors.Is(err, errWaitTimeout) {
 		return err
 	}
-	n, _ := w.countReady(slots, world)
-	rule := fmt.Sprintf("each must stay live for %s", w.minReady)
-	if timeout < w.minReady {
+	n, _ := tracker.countReady(slots, world)
+	rule := fmt.Sprintf("each must stay live for %s", tracker.minReady)
+	if timeout < tracker.minReady {
 		rule += ", so raise --ready-timeout"
 	}
-	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
+	return tracker.notReadyError(slots, world, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
 		n, len(slots), timeout.Round(time.Second), rule))
 }
 
-func failure(code saga.Code, format string, args ...any) *saga.Failure {
+func newFailure(code saga.Code, format string, args ...any) *saga.Failure {
 	return &saga.Failure{Code: code, Reason: fmt.Sprintf(format, args...)}
 }
 
 // maxRestarts is how often an instance may be restarted during a rollout. One more exit fails it.
 const maxRestarts = 3
 
-// crashLoopDelay is the restart delay that shows that an instance is already in a crash loop. Hosts
-// delay a restart this long only after more than maxRestarts consecutive exits.
+// crashLoopDelay is how long an instance must stay exited to count as crash-looping. Hosts delay a
+// restart this long only after more than maxRestarts consecutive exits.
 const crashLoopDelay = 3 * time.Second
 
-// fatal returns a failure if waiting longer is pointless: a host is lost or an instance keeps exiting.
-func (w *readyTracker) fatal(slots []service.Slot, world *service.World) error {
+// checkFatal returns an error if waiting longer is pointless, because a host is lost or an instance
+// keeps exiting.
+func (w *readyTracker) checkFatal(slots []service.Slot, world *service.World) error {
 	for _, s := range slots {
 		var f *saga.Failure
 		if world.Lost(s.Host) {
-			f = failure(service.FailureHostUnreachable, "lost contact with host %s, which runs instance %s", s.Host, s.ID)
+			f = newFailure(service.FailureHostUnreachable, "lost contact with host %s, which runs instance %s", s.Host, s.ID)
 		} else {
-			f = w.crashLoop(s, world)
+			f = w.checkCrashLoop(s, world)
 		}
 		if f != nil {
-			f.LastLines = w.lines[s.ID]
+			f.LastLines = w.lastOutput[s.ID]
 			return f
 		}
 	}
 	return nil
 }
 
-// crashLoop returns a failure if the slot's process exited over maxRestarts times, or nil.
-func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Failure {
+// checkCrashLoop returns a failure if the slot's process has exited more than maxRestarts times.
+func (w *readyTracker) checkCrashLoop(s service.Slot, world *service.World) *saga.Failure {
 	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < w.restartGeneration }
-	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
+	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
 	if !ok {
 		return nil
 	}
 	if i.HostError { // failed launches do not count against the release
-		w.firstRestarts[s.ID] = i.Restarts + 1
-	} else if _, seen := w.firstRestarts[s.ID]; !seen {
-		w.firstRestarts[s.ID] = i.Restarts
+		w.initialRestarts[s.ID] = i.Restarts + 1
+	} else if _, seen := w.initialRestarts[s.ID]; !seen {
+		w.initialRestarts[s.ID] = i.Restarts
 	}
-	exits, last := i.Restarts-w.firstRestarts[s.ID], i.PreviousExit
+	exits, last := i.Restarts-w.initialRestarts[s.ID], i.PreviousExit
 	if i.State == fleet.InstanceExited {
 		exits, last = exits+1, i.Detail
 		if at, seen := w.exitedAt[i.ID]; !seen {
 			w.exitedAt[i.ID] = time.Now()
-		} else if time.Since(at) >= crashLoopDelay && !i.HostError && !w.unreachable[s.Host] {
+		} else if time.Since(at) >= crashLoopDelay && !i.HostError && !w.unreachableHosts[s.Host] {
 			exits = i.Restarts + 1
 		}
 	}
 	if exits <= maxRestarts {
 		return nil
 	}
-	return failure(service.FailureCrashLoop, "instance %s on host %s exited %d times: %s",
+	return newFailure(service.FailureCrashLoop, "instance %s on host %s exited %d times: %s",
 		s.ID, s.Host, exits, last)
 }
 
-// notReady returns the error for instances that were not ready in time, prefixed with reason. If
-// several failed, it prefers a failure caused by the deployed program to one caused by Fairlead.
-func (w *readyTracker) notReady(slots []service.Slot, world *service.World, reason string) error {
+// notReadyError explains why the slots were not ready in time. If several failed, it prefers a
+// failure caused by the deployed program to one caused by Fairlead.
+func (w *readyTracker) notReadyError(slots []service.Slot, world *service.World, messagePrefix string) error {
 	var first *saga.Failure
 	for _, s := range slots {
-		f := w.slotNotReady(s, world, reason)
+		f := w.diagnoseSlot(s, world, messagePrefix)
 		if f == nil {
 			continue
 		}
-		f.LastLines = w.lines[s.ID]
-		if w.unreachable[s.Host] {
+		f.LastLines = w.lastOutput[s.ID]
+		if w.unreachableHosts[s.Host] {
 			f.Code = service.FailureHostUnreachable
 		}
 		if service.IsReleaseFailure(f.Code) {
@@ -243,38 +245,38 @@ func (w *readyTracker) notReady(slots []service.Slot, world *service.World, reas
 		}
 		first = cmp.Or(first, f)
 	}
-	return cmp.Or(first, failure(service.FailureNotReady, "%s", reason))
+	return cmp.Or(first, newFailure(service.FailureNotReady, "%s", messagePrefix))
 }
 
-// slotNotReady returns why the slot is not ready, or nil if it is.
-func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason string) *saga.Failure {
+// diagnoseSlot explains why the slot's instance is not ready, or returns nil if it is ready.
+func (w *readyTracker) diagnoseSlot(s service.Slot, world *service.World, messagePrefix string) *saga.Failure {
 	code := service.FailureNotReady
-	if seen, ok := w.since[s.ID]; ok && time.Since(seen.since) >= w.minReady {
-		if w.reasons[s.ID] == "" {
+	if seen, ok := w.liveInstances[s.ID]; ok && time.Since(seen.since) >= w.minReady {
+		if w.unhealthyReasons[s.ID] == "" {
 			return nil
 		}
-		if w.unevaluated(seen.id) {
+		if w.isHealthUnknown(seen.id) {
 			code = saga.CodePlatformError
 		}
-		return failure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
-			reason, seen.id, s.ID, s.Host, w.reasons[s.ID])
+		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
+			messagePrefix, seen.id, s.ID, s.Host, w.unhealthyReasons[s.ID])
 	}
-	i, ok := newest(w.rev.Processes(s.ID, world))
+	i, ok := newestInstance(w.rev.Processes(s.ID, world))
 	if !ok {
-		return failure(service.FailureHostError, "%s: host %s does not report instance %s", reason, s.Host, s.ID)
+		return newFailure(service.FailureHostError, "%s: host %s does not report instance %s", messagePrefix, s.Host, s.ID)
 	}
 	if i.HostError {
 		code = service.FailureHostError
 	}
 	text := describeInstance(s, i)
-	if seen, ok := w.since[s.ID]; ok && seen.id == i.ID {
+	if seen, ok := w.liveInstances[s.ID]; ok && seen.id == i.ID {
 		text += ", but has not been up long enough"
 	}
-	return failure(code, "%s: %s", reason, text)
+	return newFailure(code, "%s: %s", messagePrefix, text)
 }
 
-// newest returns the most-restarted, and so latest, process in list, or false if list is empty.
-func newest(list []fleet.Instance) (fleet.Instance, bool) {
+// newestInstance returns the instance with the highest restart count, or false if there is none.
+func newestInstance(list []fleet.Instance) (fleet.Instance, bool) {
 	if len(list) == 0 {
 		return fleet.Instance{}, false
 	}
@@ -299,16 +301,16 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 	return text
 }
 
-// hasCapacity reports whether p's revision can take its traffic share. For a revision that already
-// serves, one live instance suffices, because scaling and repair handle the rest.
-func (rd *readiness) hasCapacity(p service.TrafficShare) bool {
+// hasCapacity reports whether share.Revision has enough live instances to take its traffic. One is
+// enough for a revision that already serves, because scaling and repair add the rest.
+func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.world()
 	n := s.EffectiveDesired().Instances
-	if n == 0 || p.Percent == 0 && p.Tag == "" {
+	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	rev := s.Revision(p.Revision).Value
-	if s.Catalog.Value.Serves(p.Revision) {
+	rev := s.Revision(share.Revision).Value
+	if s.Catalog.Value.Serves(share.Revision) {
 		n = 1
 		if len(rev.SlotsOnPartitionedHosts(w)) > 0 {
 			return true

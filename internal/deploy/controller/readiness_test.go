@@ -23,7 +23,7 @@ func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	live := seen(fleet.InstanceLive)
 	w.countReady(slots, live)
 	var f *saga.Failure
-	if err := w.notReady(slots, live, "not ready"); !errors.As(err, &f) || !slices.Equal(f.LastLines, []string{"fatal error"}) {
+	if err := w.notReadyError(slots, live, "not ready"); !errors.As(err, &f) || !slices.Equal(f.LastLines, []string{"fatal error"}) {
 		t.Errorf("%+v", f)
 	}
 }

@@ -18,8 +18,8 @@ import (
 
 // reconciler plans the work of every service and runs at most one worker for each.
 type reconciler struct {
-	mirror      *mirror
-	clocks      *clocks
+	cache       *storeCache
+	timers      *timers
 	cluster     *cluster
 	feed        *routeFeed
 	hosts       Hosts
@@ -36,26 +36,26 @@ type reconciler struct {
 
 // serviceBackoff delays a service's reconciliation after its work failed or made no progress.
 type serviceBackoff struct {
-	until   time.Time
-	delay   time.Duration
-	desired uint64 // version of the desired state; a change cancels the backoff
-	failure string // error to log; empty if the work only failed to make progress
+	until          time.Time
+	delay          time.Duration
+	desiredVersion uint64 // version of the desired state; a change cancels the backoff
+	failure        string // error to log; empty if the work only failed to make progress
 }
 
-// reconcile processes changed services immediately, and all services every resyncInterval.
-func (r *reconciler) reconcile(ctx context.Context) {
+// run reconciles changed services immediately, and all services every resyncInterval.
+func (r *reconciler) run(ctx context.Context) {
 	tick := time.NewTicker(resyncInterval)
 	defer tick.Stop()
-	r.fullPass(ctx, r.mirror.all())
+	r.reconcileAll(ctx, r.cache.serviceSnapshots())
 	for {
 		select {
-		case <-r.mirror.wake:
-			r.pass(ctx, r.mirror.takeDirty())
+		case <-r.cache.wake:
+			r.startWorkers(ctx, r.cache.takeDirty())
 		case <-tick.C:
 			r.prune()
 			r.feed.repairDrift(ctx)
-			r.fullPass(ctx, r.allServices())
-			r.feed.retryDeferredOffer()
+			r.reconcileAll(ctx, r.allServices())
+			r.feed.retryDeferredSend()
 			r.reportFailures()
 			r.updateFailedReleasesGauge()
 		case <-ctx.Done():
@@ -64,15 +64,15 @@ func (r *reconciler) reconcile(ctx context.Context) {
 	}
 }
 
-// fullPass reconciles every service once and updates the metric that counts services.
-func (r *reconciler) fullPass(ctx context.Context, all []*service.Snapshot) {
-	r.metrics.services.Set(float64(len(all)))
-	r.pass(ctx, all)
+// reconcileAll reconciles the complete list of services and exports their number as a metric.
+func (r *reconciler) reconcileAll(ctx context.Context, services []*service.Snapshot) {
+	r.metrics.services.Set(float64(len(services)))
+	r.startWorkers(ctx, services)
 }
 
-// pass starts a worker for each of the services that has work to do and no worker yet. A failure in
-// one service does not delay the others.
-func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
+// startWorkers starts a worker for each of the services that has work to do and no worker yet. A
+// failure in one service does not delay the others.
+func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snapshot) {
 	if len(services) == 0 {
 		return
 	}
@@ -82,7 +82,7 @@ func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 		if !r.canStartWorker(s) {
 			continue
 		}
-		if work := r.plan(s, w); work.Kind != service.WorkNone {
+		if work := r.planWork(s, w); work.Kind != service.WorkNone {
 			r.startWorker(ctx, s.Service)
 		}
 	}
@@ -91,7 +91,7 @@ func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 
 // allServices returns the services that are in the store or have a process on any host.
 func (r *reconciler) allServices() []*service.Snapshot {
-	list := r.mirror.all()
+	list := r.cache.serviceSnapshots()
 	known := make(map[string]bool, len(list))
 	for _, s := range list {
 		known[s.Service] = true
@@ -100,7 +100,7 @@ func (r *reconciler) allServices() []*service.Snapshot {
 		for _, i := range h.Instances {
 			if !known[i.Service] {
 				known[i.Service] = true
-				list = append(list, r.mirror.snapshot(i.Service))
+				list = append(list, r.cache.snapshot(i.Service))
 			}
 		}
 	}
@@ -115,12 +115,12 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 		return false
 	}
 	p, ok := r.backoffs[s.Service]
-	return !ok || !time.Now().Before(p.until) || p.desired != s.Desired.Version
+	return !ok || !time.Now().Before(p.until) || p.desiredVersion != s.Desired.Version
 }
 
-// plan returns the service's next work and tracks problems that need an operator.
-func (r *reconciler) plan(s *service.Snapshot, w *service.World) service.Work {
-	r.clocks.clearObsoleteTimers(s)
+// planWork decides what to do next for the service, and tracks problems that need an operator.
+func (r *reconciler) planWork(s *service.Snapshot, w *service.World) service.Work {
+	r.timers.clearObsolete(s)
 	work := service.Plan(s, w)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -150,32 +150,32 @@ func (r *reconciler) startWorker(ctx context.Context, name string) {
 		r.mu.Lock()
 		delete(r.workers, name)
 		r.mu.Unlock()
-		if s := r.mirror.snapshot(name); s != seen { // changed since the worker last planned
-			r.mirror.markDirty(name)
-			r.mirror.wakeReconciler()
+		if s := r.cache.snapshot(name); s != seen { // changed since the worker last planned
+			r.cache.markDirty(name)
+			r.cache.wakeReconciler()
 		}
 	})
 }
 
-// runWorker executes the service's work until none is left or some fails. It returns the last
-// snapshot that it planned from.
+// runWorker plans and executes the service's work until none is left or an operation fails. It
+// returns the snapshot that the last plan was based on.
 func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapshot {
 	var last service.Work
 	for {
-		s := r.mirror.snapshot(name)
-		work := r.plan(s, r.cluster.world())
+		s := r.cache.snapshot(name)
+		work := r.planWork(s, r.cluster.world())
 		if work.Kind == service.WorkNone || ctx.Err() != nil {
 			r.resetBackoff(name)
 			return s
 		}
-		if sameWork(work, last) {
+		if sameWork(work, last) { // leave repeated work to a later pass, to avoid a busy loop
 			r.backOff(s, "")
 			return s
 		}
 		last = work
 		if err := r.newExecutor(name, work).execute(ctx, s, work); err != nil {
 			if ctx.Err() == nil && !errors.Is(err, leader.ErrDeposed) {
-				r.backOff(r.mirror.snapshot(name), fmt.Sprintf("%s: %v", work.Kind, err))
+				r.backOff(r.cache.snapshot(name), fmt.Sprintf("%s: %v", work.Kind, err))
 				r.log.Warn("operation failed", "service", name, "work", work.Kind, "error", err)
 			}
 			return s
@@ -183,10 +183,8 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 	}
 }
 
-// sameWork reports whether a and b are the same work. Repeated work is left to a later pass to avoid
-// a busy loop.
 func sameWork(a, b service.Work) bool {
-	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.Version == b.Version
+	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.SagaVersion == b.SagaVersion
 }
 
 // backOff delays the service's next reconciliation. failure is the error message, if any.
@@ -198,7 +196,7 @@ func (r *reconciler) backOff(s *service.Snapshot, failure string) {
 	if failure == "" {
 		p.delay = initialBackoff
 	}
-	p.until, p.desired, p.failure = time.Now().Add(p.delay), s.Desired.Version, failure
+	p.until, p.desiredVersion, p.failure = time.Now().Add(p.delay), s.Desired.Version, failure
 	r.backoffs[s.Service] = p
 }
 
@@ -225,7 +223,7 @@ func (r *reconciler) reportFailures() {
 
 func (r *reconciler) updateFailedReleasesGauge() {
 	n := 0
-	for _, s := range r.mirror.all() {
+	for _, s := range r.cache.serviceSnapshots() {
 		if _, failed := s.FailedRelease(); failed {
 			n++
 		}
@@ -235,16 +233,16 @@ func (r *reconciler) updateFailedReleasesGauge() {
 
 // prune drops the state of deleted services, revisions and sagas.
 func (r *reconciler) prune() {
-	r.clocks.prune(
+	r.timers.prune(
 		func(revision string) bool {
-			return r.mirror.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
+			return r.cache.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
 		},
-		func(id string) bool { return r.mirror.snapshot(saga.OwnerOf(id)).Saga(id).Exists() },
+		func(id string) bool { return r.cache.snapshot(saga.OwnerOf(id)).Saga(id).Exists() },
 	)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.problems, func(name, _ string) bool { return r.mirror.snapshot(name).Empty() })
-	maps.DeleteFunc(r.backoffs, func(name string, _ serviceBackoff) bool { return r.mirror.snapshot(name).Empty() })
+	maps.DeleteFunc(r.problems, func(name, _ string) bool { return r.cache.snapshot(name).Empty() })
+	maps.DeleteFunc(r.backoffs, func(name string, _ serviceBackoff) bool { return r.cache.snapshot(name).Empty() })
 }
 
 // needsOperator describes the service's problem that requires manual action, or returns "".

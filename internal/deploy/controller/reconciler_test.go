@@ -27,7 +27,7 @@ type rejectingStore struct {
 	on  atomic.Bool
 }
 
-func (s *rejectingStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (s *rejectingStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	if s.on.Load() && slices.ContainsFunc(a.Writes, func(w store.Write) bool { return w.Key == s.key }) {
 		return store.Result{}, errors.New("this record cannot be written")
 	}

@@ -12,12 +12,12 @@ import (
 // disconnectedCaller is always expected to reconnect, and never does.
 type disconnectedCaller struct{ fakeCallers }
 
-func (d *disconnectedCaller) MayPick(name string, instances []string) routing.StaleCallers {
+func (d *disconnectedCaller) StaleCallers(name string, instances []string) routing.StaleCallers {
 	d.Withdraw(name, instances)
-	if p := d.fakeCallers.MayPick(name, instances); !p.Empty() {
+	if p := d.fakeCallers.StaleCallers(name, instances); !p.Empty() {
 		return p
 	}
-	return routing.StaleCallers{Callers: 1, Remaining: time.Minute, Extended: true}
+	return routing.StaleCallers{Callers: 1, RemainingWait: time.Minute, GraceExtended: true}
 }
 
 func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*fixture)) {
@@ -32,7 +32,7 @@ func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*f
 func TestStop_ExtendedOncePerOperation(t *testing.T) {
 	withDisconnectedCaller(t, func(d *service.Desired) { d.Instances = 3 }, func(r *fixture) {
 		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
-		time.Sleep(routing.Grace + routing.MaxExtension)
+		time.Sleep(routing.AckGracePeriod + routing.MaxGraceExtension)
 		if n := r.liveCount("hello-00001"); n != 4 {
 			r.t.Fatalf("%d instances are running, want the 3 old ones and one replacement", n)
 		}
@@ -56,6 +56,6 @@ func TestStop_ExtendedCollectionDoesNotBlockDeploys(t *testing.T) {
 func TestStop_NotExtendedWhileRequestsAreQueued(t *testing.T) {
 	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *fixture) {
 		r.deploy("hello", "two")
-		r.awaitServing(2*routing.Grace, "hello", "hello-00002")
+		r.awaitServing(2*routing.AckGracePeriod, "hello", "hello-00002")
 	})
 }

@@ -58,7 +58,7 @@ func TestDeploy_WaitsForLaggingGateway(t *testing.T) {
 			r.deploy("hello", "one")
 			r.awaitServing(10*time.Second, "hello", "hello-00001")
 			one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
-			r.gateways.Gateway("g2").Lag(lag)
+			r.gateways.Gateway("g2").SetLag(lag)
 			r.deploy("hello", "two")
 			r.within(5*time.Second, "the routes are published", func() bool {
 				s := r.deploySaga("hello")

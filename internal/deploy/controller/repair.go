@@ -25,9 +25,9 @@ type repairer struct {
 // repairRoutes republishes the service's last successfully applied routes.
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
-	_, err := rp.op.apply(ctx,
+	_, err := rp.op.commit(ctx,
 		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.world()), "", work.Reason),
-		checkDoc(service.KindCatalog, rp.op.service, s.Catalog),
+		requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
 		rp.op.serviceEventWrite("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
 	if err == nil {
@@ -43,7 +43,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
-	if s := rp.op.snapshot(); len(s.Unrecorded(rp.op.world())) > 0 {
+	if s := rp.op.snapshot(); len(s.UnrecordedInstances(rp.op.world())) > 0 {
 		if err := rp.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}
@@ -52,26 +52,26 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if exclusive && rp.op.snapshot().Routes.Value.Withheld {
 		return nil // planned again when the routes are published
 	}
-	lost := rev.MissingSlots(rp.op.world())
-	if err := rp.reassign(ctx, rev, lost, work.Reason); err != nil {
+	missing := rev.MissingSlots(rp.op.world())
+	if err := rp.restartMissing(ctx, rev, missing, work.Reason); err != nil {
 		return err
 	}
-	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(lost)))
-	if _, err := rp.op.apply(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "restarted missing instances because {cause}", work.Reason))); err != nil {
+	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
+	if _, err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "restarted missing instances because {cause}", work.Reason))); err != nil {
 		return err
 	}
 	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		w := rp.op.world()
-		return !slices.ContainsFunc(lost, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
+		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
 	})
-	return ignoreError(err, errDeadline)
+	return ignoreError(err, errWaitTimeout)
 }
 
-// reassign restarts instances that are missing on their hosts. If revisions must not overlap and
-// another one is running, as after a store restore, it first queues requests and stops that one.
-func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []service.Slot, reason string) error {
-	if !rp.op.exclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.world())) == 0 {
-		return rp.starter.assign(ctx, nil, rev, lost)
+// restartMissing restarts instances that are missing on their hosts. If the service forbids
+// overlapping revisions, it first stops any other revision that is running.
+func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, missing []service.Slot, reason string) error {
+	if !rp.op.isExclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.world())) == 0 {
+		return rp.starter.assign(ctx, nil, rev, missing)
 	}
 	if err := rp.stopper.checkStoppable(rev.Name); err != nil {
 		return err
@@ -80,9 +80,9 @@ func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []s
 	return err
 }
 
-// moveWarm picks new hosts for the revision that is kept running for a fast rollback, when its hosts
-// are lost or draining. It only stores the placement; repairSlots starts the instances.
-func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
+// moveRollbackRevision moves the revision that is kept running for a fast rollback off lost or
+// draining hosts. It only stores the new placement; repairSlots starts the instances.
+func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	rev := s.Revision(work.Revision)
 	placed, err := s.RelocateWarm(rp.op.world())
@@ -90,21 +90,23 @@ func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
+	if _, err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("warm").Inc()
 	return nil
 }
 
-// stopStrays stops processes that no revision accounts for and waits briefly for them to exit.
+// stopStrays stops processes that are not assigned to any slot, and waits briefly for them to exit.
 func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxExtension)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxGraceExtension)
 	defer cancel()
 	if err := rp.stopper.stopStrays(ctx); err != nil {
 		return err
 	}
 	rp.op.log.Warn("stopped unassigned instances", "service", rp.op.service, "reason", work.Reason)
-	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) { return len(rp.op.snapshot().Strays(rp.op.world())) == 0, 0, nil })
-	return ignoreError(err, errDeadline)
+	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+		return len(rp.op.snapshot().StraysToStop(rp.op.world())) == 0, 0, nil
+	})
+	return ignoreError(err, errWaitTimeout)
 }

@@ -14,7 +14,7 @@ import (
 // deadTarget returns a revision that is sent requests but has no live instances, or "".
 func (r *fixture) deadTarget(name string) string {
 	routes, _ := get[service.Routes](r, service.KindRoutes, name)
-	for _, s := range routes.Plan.Splits {
+	for _, s := range routes.Current.Splits {
 		if !s.Hold && len(r.live(s.Revision)) == 0 {
 			return s.Revision
 		}
@@ -42,12 +42,12 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.put(store.Key{Kind: service.KindRoutes, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Plan: routetable.Route{Service: "hello"}})
+		r.put(store.Key{Kind: service.KindRoutes, Name: "hello"}, doc.Version, service.Routes{Service: "hello", Current: routetable.Route{Service: "hello"}})
 		queued := false
 		r.within(15*time.Second, "the routes are republished", func() bool {
 			routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
-			queued = len(routes.Plan.Splits) == 1 && routes.Plan.Splits[0].Hold
-			return len(routes.Plan.Splits) > 0
+			queued = len(routes.Current.Splits) == 1 && routes.Current.Splits[0].Hold
+			return len(routes.Current.Splits) > 0
 		})
 		if rev := r.deadTarget("hello"); !queued || rev != "" {
 			t.Errorf("requests are not queued although %s has no live instances", rev)
@@ -55,7 +55,7 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 		r.awaitServing(time.Minute, "hello", "hello-00001")
 		r.within(10*time.Second, "queueing stops", func() bool {
 			routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
-			return len(routes.Plan.Splits) == 1 && !routes.Plan.Splits[0].Hold
+			return len(routes.Current.Splits) == 1 && !routes.Current.Splits[0].Hold
 		})
 	})
 }
@@ -63,7 +63,7 @@ func TestRepair_QueuesRequestsWithoutLiveInstances(t *testing.T) {
 func TestDeploy_DoesNotPublishExitedInstances(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		p := &faultStore{}
-		p.hook = func(_ int, a store.Apply) {
+		p.hook = func(_ int, a store.Transaction) {
 			for _, w := range a.Writes {
 				if w.Kind != service.KindSaga || w.Delete {
 					continue

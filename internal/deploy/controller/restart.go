@@ -26,8 +26,8 @@ func (rs *restartSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkRestart, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "replace", Do: rs.replaceAllProcesses, NoUndo: "the new processes run the same revision"},
-			{Name: "record", Do: rs.recordRestartGeneration, NoUndo: "single atomic commit"},
+			{Name: "replace", Do: rs.replaceAllProcesses, NoUndoReason: "the new processes run the same revision"},
+			{Name: "record", Do: rs.recordRestartGeneration, NoUndoReason: "single atomic commit"},
 		},
 	}
 }
@@ -40,7 +40,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 	}
 	s := rs.op.snapshot()
 	restartGen, n := s.Desired.Value.RestartGeneration, 0
-	for _, rev := range s.Serving() {
+	for _, rev := range s.ActiveRevisions() {
 		if rev.Value.Exclusive() {
 			if err := rs.restartExclusive(ctx, r, rev, restartGen); err != nil {
 				return err
@@ -65,11 +65,11 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 	return nil
 }
 
-// rebalance spreads the named revision's instances evenly over the hosts, as part of restart number
-// restartGen. It moves one at a time, and stops the old instance once the new one is ready.
-func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, restartGen int32) error {
-	for range rs.op.snapshot().Revision(name).Value.Slots {
-		rev, w := rs.op.snapshot().Revision(name), rs.op.world()
+// rebalance spreads a revision's instances evenly over the hosts, moving one at a time. restartGen
+// identifies the restart request that the new instances belong to.
+func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, revision string, restartGen int32) error {
+	for range rs.op.snapshot().Revision(revision).Value.Slots {
+		rev, w := rs.op.snapshot().Revision(revision), rs.op.world()
 		moves := rev.Value.SlotsToRebalance(w)
 		if len(moves) == 0 {
 			return nil
@@ -81,10 +81,10 @@ func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, 
 	return nil
 }
 
-// moveSlot moves instance old to a newly chosen host, as part of restart number restartGen. It stops
-// old once the replacement is ready.
-func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], old service.Slot, restartGen int32) error {
-	isOld := func(s service.Slot) bool { return s.ID == old.ID }
+// moveSlot starts a replacement for oldSlot on a newly chosen host, and stops oldSlot once the
+// replacement is ready. restartGen identifies the restart request.
+func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], oldSlot service.Slot, restartGen int32) error {
+	isOld := func(s service.Slot) bool { return s.ID == oldSlot.ID }
 	shrunk := rev.Value
 	shrunk.Slots = slices.DeleteFunc(slices.Clone(shrunk.Slots), isOld)
 	placed, err := shrunk.Grow(len(rev.Value.Slots), rs.op.world())
@@ -92,7 +92,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 		return err
 	}
 	added := placed.Slots[len(placed.Slots)-1]
-	placed.Slots = append(placed.Slots, old)
+	placed.Slots = append(placed.Slots, oldSlot)
 	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
@@ -101,12 +101,12 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 	if err := rs.starter.assign(ctx, r, placed, []service.Slot{added}); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{added}, rs.readiness.tracker(placed, restartGen, true), placed.Template.ReadyDeadline()); err != nil {
+	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{added}, rs.readiness.newHealthTracker(placed, restartGen, true), placed.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
 	rev = rs.op.snapshot().Revision(placed.Name)
 	rev.Value.Slots = slices.DeleteFunc(slices.Clone(rev.Value.Slots), isOld)
-	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), old)
+	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), oldSlot)
 	r.Stage(putRevision(rev))
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
@@ -124,16 +124,16 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 // replaceSlot starts a new process in the slot, and stops the old one once the new one is ready.
 func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one := []service.Slot{slot}
-	w := rs.readiness.tracker(rev, rev.RestartGeneration, true)
+	w := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true)
 	if n, _ := w.countReady(one, rs.op.world()); n == 1 && rs.atMostOneLive(rev, slot) {
 		return nil
 	}
 	// The host cannot know which callers still use the old process, so make it run both until the
 	// second assignment below.
-	if err := rs.starter.assignWithMinReady(ctx, r, rev, one, indefinitely); err != nil {
+	if err := rs.starter.assignWithMinReady(ctx, r, rev, one, infiniteMinReady); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.ReadyDeadline()); err != nil {
+	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
 	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.world()), "restart requested"); err != nil {
@@ -142,8 +142,8 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if err := rs.starter.assign(ctx, r, rev, one); err != nil {
 		return err
 	}
-	err := rs.op.await(ctx, r, rev.Template.ReadyDeadline(), func() (bool, time.Duration, error) { return rs.atMostOneLive(rev, slot), 0, nil })
-	return ignoreError(err, errDeadline) // the host stops the old process once it has drained
+	err := rs.op.await(ctx, r, rev.Template.EffectiveReadyTimeout(), func() (bool, time.Duration, error) { return rs.atMostOneLive(rev, slot), 0, nil })
+	return ignoreError(err, errWaitTimeout) // the host stops the old process once it has drained
 }
 
 // atMostOneLive reports whether the slot's old and new processes no longer overlap.
@@ -164,7 +164,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 		catalog := rs.op.snapshot().Catalog
 		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots)
 		rev.Value.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
-		if err := rs.handover.swapSlots(ctx, r, rev, putCatalog(catalog)); err != nil {
+		if err := rs.handover.beginReplacement(ctx, r, rev, putCatalog(catalog)); err != nil {
 			return err
 		}
 	}
@@ -172,7 +172,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 	if err := rs.starter.assign(ctx, r, next, next.Slots); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.tracker(next, restartGen, true), next.Template.ReadyDeadline()); err != nil {
+	if err := rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.newHealthTracker(next, restartGen, true), next.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
 	return rs.publisher.stopQueueing(ctx, r)
@@ -181,20 +181,21 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) error {
 	s := rs.op.snapshot()
 	c := s.Catalog
-	for _, rev := range s.Serving() {
+	for _, rev := range s.ActiveRevisions() {
 		if rev.Value.RestartGeneration < s.Desired.Value.RestartGeneration {
 			rev.Value.RestartGeneration = s.Desired.Value.RestartGeneration
 			r.Stage(putRevision(rev))
 		}
 	}
 	c.Value.RestartGeneration = s.Desired.Value.RestartGeneration
-	r.Stage(putCatalog(c), checkDoc(service.KindDesired, rs.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, rs.op.service, s.Desired))
 	r.SetText("recorded restart %d as complete", c.Value.RestartGeneration)
 	return nil
 }
 
-// indefinitely, used as Assignment.MinReady, keeps a host from stopping the old process by itself.
-const indefinitely = 100 * 365 * 24 * time.Hour
+// infiniteMinReady is an Assignment.MinReady that never elapses. The host then keeps the old process
+// running next to its replacement.
+const infiniteMinReady = 100 * 365 * 24 * time.Hour
 
 // outdatedProcesses returns the slot's processes that predate rev's latest requested restart.
 func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []fleet.Instance {

@@ -22,7 +22,7 @@ import (
 // from gateways until the revisions that they point to are running again.
 type recovery struct {
 	leadership   *leader.Term
-	mirror       *mirror
+	cache        *storeCache
 	writer       *writer
 	cluster      *cluster
 	feed         *routeFeed
@@ -35,9 +35,8 @@ type recovery struct {
 	log          *slog.Logger
 }
 
-// withholdRestoredRoutes is called on evidence that the store was restored from a backup. It suspends
-// publication of routes that were written before this leader took over and may lead to revisions that
-// no longer run. See docs/adr/0033.
+// withholdRestoredRoutes stops publishing routes that came from a backup, because they may lead to
+// revisions that no longer run. Call it when a restore is detected. See docs/adr/0033.
 func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
 	w := r.cluster.world()
 	progress := r.restoreProgress(w)
@@ -47,10 +46,10 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 			err = r.withholdBatch(ctx, batch, w, progress)
 		}
 		if err != nil {
-			return fmt.Errorf("cannot withhold restored routes: %w", err)
+			return fmt.Errorf("cannot suspend publication of routes restored from a backup: %w", err)
 		}
 	}
-	r.feed.offer()
+	r.feed.sendTable()
 	return nil
 }
 
@@ -58,7 +57,7 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.World, p service.RestoreProgress) error {
 	var writes []any
 	for _, s := range batch {
-		s = r.mirror.snapshot(s.Service)
+		s = r.cache.snapshot(s.Service)
 		routes := s.Routes.Value
 		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !s.RestorePending(w, p) {
 			continue
@@ -69,14 +68,14 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 	if len(writes) == 0 {
 		return nil
 	}
-	_, err := r.writer.apply(ctx, append(writes, essential{})...)
+	_, err := r.writer.commit(ctx, append(writes, useReservedSpace{})...)
 	return err
 }
 
 // releaseRestoredRoutes publishes routes from a restored backup once their revisions are ready. It
-// does not use the service's worker goroutine, which may be busy with an operation from the backup.
+// runs outside the per-service workers, which may be busy resuming sagas from the backup.
 func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
-	withheld := slices.DeleteFunc(r.mirror.all(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
+	withheld := slices.DeleteFunc(r.cache.serviceSnapshots(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
 	r.metrics.restoringServices.Set(float64(len(withheld)))
 	if len(withheld) == 0 {
 		r.alerts.replace()
@@ -92,15 +91,15 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 			pending = append(pending, s.Service)
 			if s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
 				d["host"] = progress.Unreported[0]
-				blocked = " Exclusive services cannot start: " + unreportedText(progress.Unreported[0]) + "."
+				blocked = " Exclusive services cannot start: " + unreportedHostAdvice(progress.Unreported[0]) + "."
 			}
 			continue
 		}
-		routes := s.Publish(s.Routes.Value.Plan, s.Routes.Value.Saga, "restored from a backup", w)
+		routes := s.NextRoutesRecord(s.Routes.Value.Current, s.Routes.Value.Saga, "restored from a backup", w)
 		routes.Withheld, routes.At = false, time.Now()
-		_, err := r.writer.apply(ctx,
+		_, err := r.writer.commit(ctx,
 			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
-			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
+			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.RouteText(routes.Current))),
 		)
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
@@ -114,8 +113,8 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	}
 }
 
-// unreportedText returns advice about a host that has not reported since the store was restored.
-func unreportedText(host string) string {
+// unreportedHostAdvice returns advice about a host that has not reported since a store restore.
+func unreportedHostAdvice(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
 		"reconnect it, or shut it down and run `fairlead hosts retire %[1]s`", host)
 }
@@ -124,11 +123,11 @@ func unreportedText(host string) string {
 // lose contact with them or the leader changes, and an operator can retire them.
 func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	for _, name := range names {
-		if r.mirror.hostRecord(name).Version != 0 {
+		if r.cache.hostRecord(name).Version != 0 {
 			continue
 		}
 		host := fleet.Host{Name: name, Joined: time.Now()}
-		_, err := r.writer.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
+		_, err := r.writer.commit(ctx, put(key(service.KindHost, name), 0, host), useReservedSpace{})
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
 		}
@@ -143,7 +142,7 @@ func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 		Elapsed:    elapsed,
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
-		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.mirror.hostNames(), awaited),
+		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.cache.hostNames(), awaited),
 		Ready: func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceLive && i.LiveFor >= r.minReady &&
 				r.verdicts.Lookup(i.Service, i.ID).Ready
@@ -151,38 +150,38 @@ func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 	}
 }
 
-// observeEpoch checks the epoch (election number) that a peer last saw. If it is newer than or
-// conflicts with the leader's, the store was restored from a backup. The leader then alerts, holds
-// back the restored routes and raises its own epoch above the peer's, so that none is reused.
-func (r *recovery) observeEpoch(ctx context.Context, peer string, peerEpoch view.Epoch) error {
+// detectRestoreByEpoch compares a peer's epoch with the leader's. A newer or conflicting epoch means
+// that the store was restored from a backup. The leader then alerts, holds back the restored routes
+// and raises its own epoch above the peer's.
+func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEpoch view.Epoch) error {
 	order := peerEpoch.Compare(r.leadership.Epoch())
 	if peerEpoch.IsZero() || order != view.Newer && order != view.Conflicting {
 		return nil
 	}
 	if peerEpoch.Number > r.leadership.FirstEpoch+maxEpochGap {
-		return errcode.New(errcode.Invalid, "move its data directory away and join again, or revoke it",
-			"%s reports epoch %d, more than %d above this leader's initial epoch %d",
+		return errcode.New(errcode.Invalid, "move that node's data directory away and join it to the cluster again, or revoke its identity",
+			"%s reports an implausible leader term %d, more than %d above this leader's initial term %d",
 			peer, peerEpoch.Number, maxEpochGap, r.leadership.FirstEpoch)
 	}
 	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
 		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.leadership.Epoch().Number)},
 		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
 			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
-	if err := r.withholdRestoredRoutes(ctx, r.mirror.all()...); err != nil {
+	if err := r.withholdRestoredRoutes(ctx, r.cache.serviceSnapshots()...); err != nil {
 		return err
 	}
 	if err := r.leadership.RaiseEpoch(ctx, peerEpoch.Number); err != nil {
-		return fmt.Errorf("cannot raise the epoch above %d: %w", peerEpoch.Number, err)
+		return fmt.Errorf("cannot raise the leader term above %d after a store restore: %w", peerEpoch.Number, err)
 	}
-	r.feed.offer()
+	r.feed.sendTable()
 	r.feed.notifyHosts()
 	return nil
 }
 
-// observeTable raises an alert if a gateway's route table is ahead of the store, which means that the
-// store was restored and later changes are lost.
-func (r *recovery) observeTable(g routing.GatewayState) {
-	at := r.mirror.lastSequence()
+// detectRestoreByTable raises an alert if a gateway's route table is newer than the store. That means
+// that the store was restored from a backup and later changes are lost.
+func (r *recovery) detectRestoreByTable(g routing.GatewayState) {
+	at := r.cache.lastSequence()
 	if g.Serving.Incarnation != r.leadership.Epoch().Incarnation || g.Serving.Counter <= at {
 		return
 	}
@@ -192,18 +191,18 @@ func (r *recovery) observeTable(g routing.GatewayState) {
 			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
 }
 
-// observeGatewayEpochs detects a restored store from gateways that have seen a later election.
-func (r *recovery) observeGatewayEpochs(ctx context.Context) {
+// checkGatewayEpochs starts recovery if any gateway has seen a newer epoch than the leader's, which
+// means that the store was restored from a backup.
+func (r *recovery) checkGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
-		if err := r.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
-			r.log.Warn("cannot take over a gateway that has seen a later leader election", "gateway", g.Name, "error", err)
+		if err := r.detectRestoreByEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
+			r.log.Warn("gateway has seen a newer leader term, which suggests a store restore, but recovery failed", "gateway", g.Name, "error", err)
 		}
 	}
 }
 
-// resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable, serves this
-// leader's route table and no longer holds a table that the restored store does not know. It first
-// notes the restore in each service's event history.
+// resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable and holds only
+// route tables from the restored store. It first adds the restore to each service's event history.
 func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	active := r.restoreAlert.list()
 	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {
@@ -216,13 +215,13 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 		return
 	}
 	var staged []any
-	for _, s := range r.mirror.all() {
+	for _, s := range r.cache.serviceSnapshots() {
 		if s.Desired.Exists() {
 			staged = append(staged, r.writer.serviceEventWrite(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
 	for part := range slices.Chunk(staged, maxBatchSize) {
-		if _, err := r.writer.apply(ctx, part...); err != nil {
+		if _, err := r.writer.commit(ctx, part...); err != nil {
 			if ctx.Err() == nil {
 				r.log.Warn("cannot record store restore events", "error", err)
 			}
@@ -234,6 +233,6 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	}
 }
 
-// maxEpochGap limits how far a peer may raise the leader's epoch (election number) after a store
-// restore. Peers' claims cannot be verified, so the limit covers all raises in one term together.
+// maxEpochGap limits how far peers can raise the leader's epoch after a store restore, in total per
+// leadership term. The limit is needed because the epochs that peers report cannot be verified.
 const maxEpochGap = 10_000

@@ -70,7 +70,7 @@ func (r *restoreFixture) startLeader() {
 	r.leader = r.start(options{edit: func(c *controller.Config) {
 		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: r.hosts}}
-		}, Views: r.client, Acks: r.client})
+		}, Publisher: r.client, Acks: r.client})
 		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
 	}, peer: func(ctx context.Context, t *leader.Term, s controller.State) { d.Run(ctx, t, s) }})
 	time.Sleep(time.Second)
@@ -94,7 +94,7 @@ func (r *restoreFixture) backup() *memory.Backend {
 	for range last {
 		commit, err := w.Next(ctx)
 		must(err)
-		a := store.Apply{ID: fmt.Sprint("backup-", commit.Sequence)}
+		a := store.Transaction{ID: fmt.Sprint("backup-", commit.Sequence)}
 		for _, c := range commit.Changes {
 			a.Writes = append(a.Writes, store.Write{Key: c.Key, Unconditional: true, Body: c.Body, Delete: c.Deleted})
 		}

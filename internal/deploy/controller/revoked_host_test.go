@@ -20,7 +20,7 @@ func (r *fixture) revokeHost(name string) {
 
 func (r *fixture) slotRevoked(slot service.Slot) bool {
 	route, _ := r.gateways.Gateway("g1").Table().Route("hello")
-	return route.Revokes(slot.ID)
+	return route.IsRevoked(slot.ID)
 }
 
 // startWithState starts a control plane and returns the interface that discovery would use.
@@ -38,10 +38,10 @@ func TestRevokeHost_ReplacesInstancesBeforeLeaseExpires(t *testing.T) {
 		slot := r.revision("hello-00001").Slots[0]
 		r.revokeHost(slot.Host)
 		r.within(time.Second, "the slot is revoked", func() bool {
-			return r.slotRevoked(slot) && leadership.Evicted("hello")
+			return r.slotRevoked(slot) && leadership.HasInstancesOnExcludedHosts("hello")
 		})
 		r.within(10*time.Second, "the slot is replaced", func() bool {
-			return r.revision("hello-00001").Slots[0].Host != slot.Host && !leadership.Evicted("hello")
+			return r.revision("hello-00001").Slots[0].Host != slot.Host && !leadership.HasInstancesOnExcludedHosts("hello")
 		})
 	})
 }
@@ -90,7 +90,7 @@ func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
 		}
 		r.within(time.Second, "the slot is revoked", func() bool { return r.slotRevoked(slot) })
 		c.stop()
-		if leadership := r.startWithState(); !leadership.Evicted("hello") {
+		if leadership := r.startWithState(); !leadership.HasInstancesOnExcludedHosts("hello") {
 			r.t.Error("a new leader does not report the eviction")
 		}
 	})

@@ -26,7 +26,7 @@ func (r *fixture) corruptRoutes(body string) {
 		r.putRaw(k, doc.Version, []byte(body))
 		return
 	}
-	if _, err := r.store.Apply(r.t.Context(), store.Apply{ID: "corrupt", Writes: []store.Write{{Key: k, Expect: doc.Version, Delete: true}}}); err != nil {
+	if _, err := r.store.Apply(r.t.Context(), store.Transaction{ID: "corrupt", Writes: []store.Write{{Key: k, Expect: doc.Version, Delete: true}}}); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -29,21 +29,21 @@ func (sc *scaleSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkScale, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "place", Do: sc.place, Verify: sc.verifyPlacement, NoUndo: "extra instances of a serving revision are harmless"},
-			{Name: "ready", Do: sc.awaitReady, Verify: sc.verifyReady, NoUndo: "the instances belong to a serving revision"},
-			{Name: "record", Do: sc.recordCount, NoUndo: "single atomic commit"},
-			{Name: "stop", Do: sc.stopSurplusInstances, NoUndo: "surplus instances need not be restarted"},
+			{Name: "place", Do: sc.place, Verify: sc.verifyPlacement, NoUndoReason: "extra instances of a serving revision are harmless"},
+			{Name: "ready", Do: sc.awaitReady, Verify: sc.verifyReady, NoUndoReason: "the instances belong to a serving revision"},
+			{Name: "record", Do: sc.recordCount, NoUndoReason: "single atomic commit"},
+			{Name: "stop", Do: sc.stopSurplusInstances, NoUndoReason: "surplus instances need not be restarted"},
 		},
 	}
 }
 
-// place decides which instances to add, move and remove to reach the desired count, and where.
+// place chooses which instances to add, move and remove, and picks hosts for the new ones.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.world()
 	n := s.EffectiveDesired().Instances
 	added, left := 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
-	for _, rev := range s.Serving() {
+	for _, rev := range s.ActiveRevisions() {
 		for _, slot := range rev.Value.SlotsOnLostHosts(w) {
 			gone[slot.Host] = true
 		}
@@ -52,26 +52,26 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		}
 		placed, err := rev.Value.Resize(n, w)
 		if err != nil {
-			return sc.failPlacement(ctx, r, err)
+			return sc.reportPlacementError(ctx, r, err)
 		}
 		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
 			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
 		}
-		before := len(rev.Value.EvictLost(w).RetainedSlots(w))
+		before := len(rev.Value.EvictLost(w).SlotsStayingInPlace(w))
 		added += max(n-before, 0)
 		left += max(before-n, 0) + len(rev.Value.SlotsOnDrainingHosts(w))
 		next := service.Doc[service.Revision]{Value: placed, Version: rev.Version}
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
 			next.Value = placed.EvictDraining(n, w)
-			if err := sc.handover.swapSlots(ctx, r, next); err != nil {
+			if err := sc.handover.beginReplacement(ctx, r, next); err != nil {
 				return err
 			}
 		case !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving):
 			r.Stage(putRevision(next))
 		}
 	}
-	r.Stage(checkDoc(service.KindCatalog, sc.op.service, s.Catalog), checkDoc(service.KindDesired, sc.op.service, s.Desired))
+	r.Stage(requireUnchanged(service.KindCatalog, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(n, "instance"), added, left)
 	if len(gone) > 0 {
 		text += "; lost hosts: " + strings.Join(slices.Sorted(maps.Keys(gone)), ", ")
@@ -87,38 +87,38 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// failPlacement returns cause, the error from choosing hosts. If an operator requested the scale and
-// no host has capacity, it first saves the saga so that the operator sees the failure. A saga that
-// was never saved is simply retried at each reconciliation.
-func (sc *scaleSaga) failPlacement(ctx context.Context, r *saga.Run, cause error) error {
+// reportPlacementError makes a lack of host capacity visible to the operator who asked to scale, by
+// saving the saga. The returned error always includes cause.
+func (sc *scaleSaga) reportPlacementError(ctx context.Context, r *saga.Run, cause error) error {
 	requested := sc.op.snapshot().Catalog.Value.ObservedGeneration < r.Record.Generation
 	if r.Version() > 0 || !requested || !errors.Is(cause, service.ErrNoCapacity) {
+		// A saga that was never saved is simply retried at each reconciliation.
 		return cause
 	}
 	return errors.Join(r.Checkpoint(ctx), cause)
 }
 
-// verifyPlacement reports whether every serving revision has the desired number of slots, none on a
-// lost host.
+// verifyPlacement reports whether every serving revision has the desired number of instances placed
+// on hosts, none of which is lost.
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 	s, w := sc.op.snapshot(), sc.op.world()
-	for _, rev := range s.Serving() {
-		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.RetainedSlots(w)) != s.EffectiveDesired().Instances {
+	for _, rev := range s.ActiveRevisions() {
+		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.EffectiveDesired().Instances {
 			return false, nil
 		}
 	}
 	return true, nil
 }
 
-// slotsToAwait returns the slots that must be ready before scaling finishes. It omits those moving
-// off draining hosts, and those whose hosts still serve but cannot reach the control plane.
+// slotsToAwait returns the slots whose instances must be ready before scaling finishes. It skips
+// hosts that are draining or cut off from the control plane.
 func slotsToAwait(rev service.Revision, w *service.World) []service.Slot {
 	cutOff := rev.SlotsOnPartitionedHosts(w)
-	return slices.DeleteFunc(slices.Clone(rev.RetainedSlots(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
+	return slices.DeleteFunc(slices.Clone(rev.SlotsStayingInPlace(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
 }
 
 func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
-	for _, rev := range sc.op.snapshot().Serving() {
+	for _, rev := range sc.op.snapshot().ActiveRevisions() {
 		if err := sc.op.awaitFirstReports(ctx, r, rev.Value.Slots); err != nil {
 			return err
 		}
@@ -126,7 +126,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		if err := sc.starter.assign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
 			return err
 		}
-		if err := sc.readiness.awaitReady(ctx, r, slotsToAwait(rev.Value, w), sc.readiness.tracker(rev.Value, 0, true), rev.Value.Template.ReadyDeadline()); err != nil {
+		if err := sc.readiness.awaitReady(ctx, r, slotsToAwait(rev.Value, w), sc.readiness.newHealthTracker(rev.Value, 0, true), rev.Value.Template.EffectiveReadyTimeout()); err != nil {
 			return err
 		}
 	}
@@ -137,9 +137,9 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 // verifyReady reports whether the instances that remain after scaling are still ready.
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	w := sc.op.world()
-	for _, rev := range sc.op.snapshot().Serving() {
+	for _, rev := range sc.op.snapshot().ActiveRevisions() {
 		slots := slotsToAwait(rev.Value, w)
-		if n, _ := sc.readiness.tracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
+		if n, _ := sc.readiness.newHealthTracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
 			return false, nil
 		}
 	}
@@ -153,7 +153,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	}
 	s, w := sc.op.snapshot(), sc.op.world()
 	n := s.EffectiveDesired().Instances
-	for _, rev := range s.Serving() {
+	for _, rev := range s.ActiveRevisions() {
 		shed := rev.Value.EvictDraining(n, w)
 		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement) > 0 {
 			shed.AwaitingReplacement = nil
@@ -163,13 +163,13 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	c := s.Catalog
 	c.Value.Instances = n
 	r.SetText("saved the instance count of generation %d", r.Record.Generation)
-	r.Stage(putCatalog(c), checkDoc(service.KindDesired, sc.op.service, s.Desired))
+	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	return nil
 }
 
 func (sc *scaleSaga) stopSurplusInstances(ctx context.Context, r *saga.Run) error {
 	stopped := 0
-	for _, rev := range sc.op.snapshot().Serving() {
+	for _, rev := range sc.op.snapshot().ActiveRevisions() {
 		if len(rev.Value.Leaving) == 0 {
 			continue
 		}

@@ -47,8 +47,8 @@ func TestDeploy_SettingsApplyOnlyWithTheRelease(t *testing.T) {
 	untouched := func(r *fixture, when string) {
 		r.t.Helper()
 		c := r.catalog("hello")
-		if len(c.Traffic) != 2 || c.Traffic[0].Percent != 90 || !slices.Contains(c.Hosts, "old.example") || slices.Contains(c.Hosts, "new.example") {
-			r.t.Errorf("%s: traffic = %v, hosts = %v; want both unchanged", when, c.Traffic, c.Hosts)
+		if len(c.Traffic) != 2 || c.Traffic[0].Percent != 90 || !slices.Contains(c.HostNames, "old.example") || slices.Contains(c.HostNames, "new.example") {
+			r.t.Errorf("%s: traffic = %v, hosts = %v; want both unchanged", when, c.Traffic, c.HostNames)
 		}
 		if one, two := len(r.live("hello-00001")), len(r.live("hello-00002")); one != 3 || two != 3 {
 			r.t.Errorf("%s: live instances = %d and %d, want 3 each", when, one, two)
@@ -105,7 +105,7 @@ func TestDeploy_SettingsApplyOnlyWithTheRelease(t *testing.T) {
 			setup(r)
 			r.edit("hello", "three", manifest)
 			r.awaitServing(20*time.Second, "hello", "hello-00003")
-			if c := r.catalog("hello"); len(c.Traffic) != 1 || !slices.Contains(c.Hosts, "new.example") || slices.Contains(c.Hosts, "old.example") || len(r.live("hello-00003")) != 1 {
+			if c := r.catalog("hello"); len(c.Traffic) != 1 || !slices.Contains(c.HostNames, "new.example") || slices.Contains(c.HostNames, "old.example") || len(r.live("hello-00003")) != 1 {
 				t.Errorf("catalog = %+v, instances = %d; want the new settings", c, len(r.live("hello-00003")))
 			}
 		})

@@ -28,8 +28,8 @@ type starter struct {
 	fullHosts map[string]string // the errors of hosts that are out of disk space
 }
 
-// send runs an idempotent command on a host. After a retryable error, it tries again whenever the
-// host is reachable, for up to hostRetryTimeout. If r is nil, it tries once.
+// send runs an idempotent command on a host. It retries transient errors for up to hostRetryTimeout.
+// Outside a saga run (r is nil), it tries only once.
 func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTimeout time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
 	for {
@@ -44,7 +44,7 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 		}
 		retry.Sleep(ctx, hostRetryDelay)
 		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.world().Hosts[host].Reachable(), 0, nil })
-		if errors.Is(waitErr, errDeadline) {
+		if errors.Is(waitErr, errWaitTimeout) {
 			return err
 		}
 		if waitErr != nil {
@@ -53,7 +53,7 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 	}
 }
 
-// sendOnce runs the command with a timeout, and cancels it if the run is interrupted.
+// sendOnce runs the command with a timeout, and cancels it if the saga is interrupted.
 func (st *starter) sendOnce(ctx context.Context, r *saga.Run, timeout time.Duration, command func(context.Context) error) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -65,7 +65,7 @@ func (st *starter) sendOnce(ctx context.Context, r *saga.Run, timeout time.Durat
 	go func() {
 		defer close(done)
 		never := func() (bool, time.Duration, error) { return false, 0, nil }
-		if interrupted = st.op.await(callCtx, r, timeout, never); callCtx.Err() != nil || errors.Is(interrupted, errDeadline) {
+		if interrupted = st.op.await(callCtx, r, timeout, never); callCtx.Err() != nil || errors.Is(interrupted, errWaitTimeout) {
 			interrupted = nil
 		}
 		if interrupted != nil {
@@ -91,10 +91,10 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if errors.Is(err, errcode.Invalid) {
-			return failure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
+			return newFailure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
 		}
 		if errors.Is(err, errcode.Exhausted) {
-			st.markFull(host, err)
+			st.markDiskFull(host, err)
 		}
 		if err != nil {
 			return fmt.Errorf("cannot prepare the revision on host %s: %w", host, err)
@@ -111,7 +111,7 @@ func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision
 // assignWithMinReady tells each slot's host to run an instance of rev. minReady is how long a new
 // process must be live before the host shuts down the one that it replaces.
 func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
-	if len(slots) > 0 && st.op.exclusive(rev.Name) {
+	if len(slots) > 0 && st.op.isExclusive(rev.Name) {
 		if err := st.stopper.stopPredecessors(ctx, r, rev); err != nil {
 			return err
 		}
@@ -139,8 +139,7 @@ func (st *starter) excludeFullHosts(w *service.World) *service.World {
 	return w
 }
 
-// markFull records that a host is out of disk space.
-func (st *starter) markFull(host string, err error) {
+func (st *starter) markDiskFull(host string, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.fullHosts == nil {
@@ -170,4 +169,71 @@ func forEachParallel[T any](items []T, f func(T) error) error {
 // isRetryable reports whether a failed host command may succeed if it is sent again.
 func isRetryable(err error) bool {
 	return errors.Is(err, errcode.Unknown) || errors.Is(err, errcode.Unavailable)
+}
+
+// provisioner starts existing revisions that are about to receive traffic.
+type provisioner struct {
+	op        *operation
+	readiness *readiness
+	starter   *starter
+	handover  *handover
+}
+
+// ensureCapacity starts each revision in shares that has too few instances to take its traffic, and
+// waits until it is ready. It returns the number of revisions started.
+func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares []service.TrafficShare) (started int, err error) {
+	for _, p := range shares {
+		if pr.readiness.hasCapacity(p) {
+			continue
+		}
+		if err := pr.restartRevision(ctx, r, p.Revision); err != nil {
+			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
+		}
+		started++
+	}
+	return started, nil
+}
+
+// restartRevision starts instances of an existing revision and waits until they are ready.
+func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string) error {
+	s := pr.op.snapshot()
+	rev, n := s.Revision(name), s.EffectiveDesired().Instances
+	if !rev.Exists() {
+		return fmt.Errorf("revision %s does not exist", name)
+	}
+	placed, err := evictDisconnected(rev.Value, pr.op.world()).ShrinkEjectedFirst(n, pr.op.world()).Grow(n, pr.op.world())
+	if err != nil {
+		return err
+	}
+	// New slots start at once, whereas crashing ones would wait for their restart delay.
+	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.world()))
+	if err := pr.starter.prepare(ctx, r, placed); err != nil {
+		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
+			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded
+		}
+		return err
+	}
+	if pr.op.isExclusive(name) {
+		shares, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
+		if err == nil {
+			err = pr.handover.checkConflicts(name, shares)
+		}
+		if err != nil {
+			return err
+		}
+		if err := pr.handover.stopOldRevisions(ctx, r, name, route); err != nil {
+			return err
+		}
+		rev = pr.op.snapshot().Revision(name)
+	}
+	placed.State, placed.Reason = service.RevisionServing, ""
+	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
+	r.SetText("starting %s for %s", placementText(placed.Slots), name)
+	if err := r.Checkpoint(ctx); err != nil {
+		return err
+	}
+	if err := pr.starter.assign(ctx, r, placed, placed.Slots); err != nil {
+		return err
+	}
+	return pr.readiness.awaitReady(ctx, r, placed.Slots, pr.readiness.newHealthTracker(placed, 0, true), placed.Template.EffectiveReadyTimeout())
 }

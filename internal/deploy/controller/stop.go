@@ -22,19 +22,19 @@ import (
 type stopper struct {
 	op         *operation
 	leadership *leader.Term
-	mirror     *mirror
+	cache      *storeCache
 	stops      *pendingStops
 	hosts      Hosts
 	callers    Callers
 	metrics    *metrics
 
-	extended time.Duration // extra time spent waiting for clients; at most routing.MaxExtension
+	extensionUsed time.Duration // extra wait for clients so far; at most routing.MaxGraceExtension
 }
 
 const (
 	// withdrawTimeout limits how long a stop waits for clients to stop using an instance. It is the
-	// longest delay in publishing a new endpoint list, plus the time that clients get to apply it.
-	withdrawTimeout      = slo.MaxBatchWindow + routing.Grace
+	// longest delay in publishing a view, plus the time that clients get to apply it.
+	withdrawTimeout      = slo.MaxBatchWindow + routing.AckGracePeriod
 	withdrawPollInterval = 50 * time.Millisecond
 	manyCallers          = 2000 // above this, poll less often, because each poll scans all callers
 )
@@ -53,8 +53,8 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 	return st.stopLeaving(ctx, rev, reason)
 }
 
-// withdraw removes instances from the published endpoint list and waits until no client may still
-// pick them. A timeout is only logged, so that an unresponsive client cannot block a stop forever.
+// withdraw removes instances from the service's view and waits until no client may still pick them. A
+// timeout is only logged, so that an unresponsive client cannot block a stop forever.
 func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.Instance, reason string) error {
 	var ids []string
 	for _, i := range instances {
@@ -66,15 +66,15 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		return nil
 	}
 	stop := service.PendingStop{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawTimeout)}
-	defer st.stops.remove(st.op.service, ids[0])
-	allowed := routing.MaxExtension - st.extended
+	defer st.stops.remove(st.op.service, stop)
+	allowed := routing.MaxGraceExtension - st.extensionUsed
 	if st.op.snapshot().Routes.Value.Queueing() {
 		allowed = 0 // gateways are queueing requests, so waiting would prolong an outage
 	}
 	var extendedAt time.Time // when this stop began to use the extension
 	defer func() {
 		if !extendedAt.IsZero() {
-			st.extended = min(st.extended+time.Since(extendedAt), routing.MaxExtension)
+			st.extensionUsed = min(st.extensionUsed+time.Since(extendedAt), routing.MaxGraceExtension)
 		}
 	}()
 	deadline := time.Now().Add(withdrawTimeout)
@@ -84,21 +84,21 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 			return false, left, nil
 		}
 		st.callers.Withdraw(st.op.service, ids) // repeated in case discovery had not started yet
-		stop.Callers = st.callers.MayPick(st.op.service, ids)
+		stop.Callers = st.callers.StaleCallers(st.op.service, ids)
 		if stop.Callers.Empty() {
 			return true, 0, nil
 		}
-		if stop.Callers.Extended && extendedAt.IsZero() {
+		if stop.Callers.GraceExtended && extendedAt.IsZero() {
 			extendedAt = time.Now()
 			deadline = extendedAt.Add(allowed)
 		}
 		if !time.Now().Before(deadline) {
-			return false, 0, errDeadline
+			return false, 0, errWaitTimeout
 		}
-		if stop.Callers.Reason == "" && stop.Callers.Remaining > 0 {
-			stop.Until = time.Now().Add(min(stop.Callers.Remaining, routing.Grace+allowed))
+		if stop.Callers.Reason == "" && stop.Callers.RemainingWait > 0 {
+			stop.Until = time.Now().Add(min(stop.Callers.RemainingWait, routing.AckGracePeriod+allowed))
 		}
-		if stop.Callers.Extended && stop.Until.After(deadline) {
+		if stop.Callers.GraceExtended && stop.Until.After(deadline) {
 			stop.Until = deadline
 		}
 		st.stops.set(st.op.service, stop)
@@ -109,16 +109,15 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 		next = time.Now().Add(interval)
 		return false, interval, nil
 	})
-	if !errors.Is(err, errDeadline) {
+	if !errors.Is(err, errWaitTimeout) {
 		return err
 	}
 	st.op.log.Warn("stopping instances although some callers have not acknowledged their removal", "service", st.op.service, "instances", len(ids), "waiting_for", stop.Callers.Text())
 	return nil
 }
 
-// stopLeaving stops the instances marked for removal (rev.Leaving), and returns rev without those
-// whose stop was confirmed. Those on disconnected hosts remain for a later attempt, without an error.
-// Those on retired hosts are dropped, and are stopped as unassigned if the host returns.
+// stopLeaving stops the instances marked for removal (rev.Leaving), and returns rev without them.
+// Instances on disconnected hosts stay in rev for a later attempt, unless the host is retired.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -150,31 +149,31 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 	return rev, err
 }
 
-// stopUnrouted removes the named revision's instances from discovery and stops them. It does nothing
-// if the service still uses the revision or a gateway may route to it.
-func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason string) error {
+// stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the
+// service still uses the revision or a gateway may route to it.
+func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reason string) error {
 	s := st.op.snapshot()
-	rev := s.Revision(name)
-	if !rev.Exists() || s.Catalog.Value.Referenced(name) || len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
+	rev := s.Revision(revision)
+	if !rev.Exists() || s.Catalog.Value.Referenced(revision) || len(rev.Value.Slots)+len(rev.Value.Leaving) == 0 {
 		return nil
 	}
-	if err := st.op.awaitReports(ctx, nil, rev.Value.Slots); err != nil {
+	if err := st.op.awaitReportsAfterElection(ctx, nil, rev.Value.Slots); err != nil {
 		return err
 	}
-	if blocker, reached := s.Reachability(st.op.world()).Revision(name); reached {
-		st.op.log.Info("not stopping a revision that may still receive requests", "revision", name, "reason", blocker)
+	if blocker, reached := s.Reachability(st.op.world()).MayRouteToRevision(revision); reached {
+		st.op.log.Info("not stopping a revision that may still receive requests", "revision", revision, "reason", blocker)
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0)
-	bound := []any{putRevision(rev), checkDoc(service.KindCatalog, st.op.service, s.Catalog), checkDoc(service.KindRoutes, st.op.service, s.Routes)}
-	if _, err := st.op.apply(ctx, bound...); err != nil {
+	bound := []any{putRevision(rev), requireUnchanged(service.KindCatalog, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes, st.op.service, s.Routes)}
+	if _, err := st.op.commit(ctx, bound...); err != nil {
 		return err
 	}
-	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(name).Value, reason)
-	rev = st.op.snapshot().Revision(name)
+	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(revision).Value, reason)
+	rev = st.op.snapshot().Revision(revision)
 	if len(left.Leaving) != len(rev.Value.Leaving) {
 		rev.Value = left
-		if _, saveErr := st.op.apply(ctx, putRevision(rev)); saveErr != nil {
+		if _, saveErr := st.op.commit(ctx, putRevision(rev)); saveErr != nil {
 			return errors.Join(err, saveErr)
 		}
 	}
@@ -182,52 +181,52 @@ func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason s
 }
 
 // stopWhenUnrouted waits until no gateway may route to the revision, then stops it.
-func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, name, reason string) error {
+func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) error {
 	blocker := ""
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		var reached bool
-		blocker, reached = st.op.snapshot().Reachability(st.op.world()).Revision(name)
+		blocker, reached = st.op.snapshot().Reachability(st.op.world()).MayRouteToRevision(revision)
 		return !reached, pollInterval, nil
 	})
-	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("cannot stop %s: %s", name, blocker)
+	if errors.Is(err, errWaitTimeout) {
+		return fmt.Errorf("cannot stop %s: %s", revision, blocker)
 	}
 	if err != nil {
 		return err
 	}
-	known := st.op.snapshot().Revision(name).Value
-	if err := st.op.awaitReports(ctx, r, slices.Concat(known.Slots, known.Leaving)); err != nil {
+	known := st.op.snapshot().Revision(revision).Value
+	if err := st.op.awaitReportsAfterElection(ctx, r, slices.Concat(known.Slots, known.Leaving)); err != nil {
 		return err
 	}
 	s := st.op.snapshot()
-	rev := s.Revision(name)
+	rev := s.Revision(revision)
 	if len(rev.Value.Slots) > 0 {
 		rev.Value = rev.Value.Shrink(0)
-		if _, err := st.op.apply(ctx, putRevision(rev), checkDoc(service.KindRoutes, st.op.service, s.Routes)); err != nil {
+		if _, err := st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes)); err != nil {
 			return err
 		}
 	}
-	rev = st.op.snapshot().Revision(name)
+	rev = st.op.snapshot().Revision(revision)
 	left, err := st.withdrawAndStop(ctx, r, rev.Value, reason)
 	if err != nil {
 		return err
 	}
 	rev.Value = left
 	if r != nil && r.Record.Kind == service.WorkDelete { // a handover needs the stop confirmed
-		rev.Value = st.dropExpiredSlots(left)
+		rev.Value = st.forgetStopsOnLostHosts(left)
 	}
-	if _, err := st.op.apply(ctx, putRevision(rev)); err != nil {
+	if _, err := st.op.commit(ctx, putRevision(rev)); err != nil {
 		return err
 	}
 	if len(rev.Value.Leaving) > 0 {
-		return stopUnconfirmed(rev.Value.Leaving[0].Host, rev.Value.Leaving[0].ID)
+		return unconfirmedStopError(rev.Value.Leaving[0].Host, rev.Value.Leaving[0].ID)
 	}
 	return nil
 }
 
-// dropExpiredSlots returns rev without the instances that await a stop on hosts that have been gone
-// for hostLeaseTTL. If such a host returns, its processes are stopped as unassigned.
-func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
+// forgetStopsOnLostHosts gives up on stopping instances whose hosts have been gone for hostLeaseTTL,
+// and returns rev without them. If such a host returns, its processes are stopped as unassigned.
+func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision {
 	hosts := st.op.world().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, known := hosts[s.Host]
@@ -239,9 +238,9 @@ func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
 	return rev
 }
 
-// stopStrays removes processes that no revision accounts for from discovery, then stops them.
+// stopStrays stops processes that are not assigned to any slot, after removing them from the view.
 func (st *stopper) stopStrays(ctx context.Context) error {
-	strays := st.op.snapshot().Strays(st.op.world())
+	strays := st.op.snapshot().StraysToStop(st.op.world())
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
@@ -259,16 +258,16 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	return nil
 }
 
-// otherRevisions returns the revisions that may be running, except the named one.
-func (st *stopper) otherRevisions(name string) []string {
+// otherRevisions returns the revisions that may be running, except keepRevision.
+func (st *stopper) otherRevisions(keepRevision string) []string {
 	s := st.op.snapshot()
 	var out []string
 	for _, r := range s.Revisions {
-		if r.Value.Name != name && len(r.Value.Slots)+len(r.Value.Leaving) > 0 {
+		if r.Value.Name != keepRevision && len(r.Value.Slots)+len(r.Value.Leaving) > 0 {
 			out = append(out, r.Value.Name)
 		}
 	}
-	for _, p := range s.OtherProcesses(name, st.op.world()) {
+	for _, p := range s.OtherProcesses(keepRevision, st.op.world()) {
 		if !slices.Contains(out, p.RevisionLabel) {
 			out = append(out, p.RevisionLabel)
 		}
@@ -276,8 +275,8 @@ func (st *stopper) otherRevisions(name string) []string {
 	return out
 }
 
-// checkStoppable fails if an unreachable host has an instance that is leaving or not of keepRevision.
-// This keeps gateways from queueing requests for a stop that cannot complete.
+// checkStoppable returns an error if an instance that must stop is on an unreachable host. All of the
+// service's instances must stop, except the current ones of keepRevision.
 func (st *stopper) checkStoppable(keepRevision string) error {
 	w := st.op.world()
 	var slots []service.Slot
@@ -295,33 +294,32 @@ func (st *stopper) checkStoppable(keepRevision string) error {
 			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, so instance %s cannot be stopped", s.Host, gateway, s.ID)
 		}
 		if !w.Hosts[s.Host].Reachable() && !w.IsRetired(s.Host) {
-			return stopUnconfirmed(s.Host, s.ID)
+			return unconfirmedStopError(s.Host, s.ID)
 		}
 	}
 	return nil
 }
 
-// awaitAllReports gives every host time to report its processes to a new leader. After a restore
-// the store does not show where the service runs, so a missing report is a failure.
+// awaitAllReports gives every host time to report its processes to a new leader. A missing report is
+// an error only after a restore from backup, when the store may not list every instance.
 func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	var hosts []service.Slot
-	for _, name := range st.mirror.hostNames() {
-		if !st.mirror.isHostRetired(name) {
+	for _, name := range st.cache.hostNames() {
+		if !st.cache.isHostRetired(name) {
 			hosts = append(hosts, service.Slot{Host: name})
 		}
 	}
-	if err := st.op.awaitReports(ctx, r, hosts); err != nil || !st.op.snapshot().Routes.Value.Withheld {
+	if err := st.op.awaitReportsAfterElection(ctx, r, hosts); err != nil || !st.op.snapshot().Routes.Value.Withheld {
 		return err
 	}
 	if missing := st.op.cluster.unreportedHosts(st.op.world()); len(missing) > 0 {
-		return failure(service.FailureHostUnreachable, "%s", unreportedText(missing[0]))
+		return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(missing[0]))
 	}
 	return nil
 }
 
-// stopPredecessors stops the instances marked for removal and waits until the service has no process
-// outside rev's slots. It precedes every start in a service that forbids overlap, so old and new
-// processes never run together, even after an interrupted operation.
+// stopPredecessors stops the instances that rev replaces and waits for them to exit. For a service
+// that forbids overlap, it must be called before starting any instance.
 func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	if err := st.awaitAllReports(ctx, r); err != nil {
 		return err
@@ -335,17 +333,18 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 			return err
 		}
 		if left := old.Value.Leaving; len(left) > 0 {
-			return stopUnconfirmed(left[0].Host, left[0].ID)
+			return unconfirmedStopError(left[0].Host, left[0].ID)
 		}
-		if _, err := st.op.apply(ctx, essential{}, putRevision(old)); err != nil {
+		if _, err := st.op.commit(ctx, useReservedSpace{}, putRevision(old)); err != nil {
 			return err
 		}
 	}
-	return st.awaitExit(ctx, r, rev)
+	return st.awaitPredecessorExit(ctx, r, rev)
 }
 
-// awaitExit waits for the processes that rev replaces to exit, and stops unassigned ones.
-func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
+// awaitPredecessorExit waits for the processes that rev replaces to exit. It stops any of them that
+// are not assigned to a slot.
+func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	limit := st.stopTimeout("")
 	var left []fleet.Instance
 	var lastStop time.Time
@@ -356,7 +355,7 @@ func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revis
 		}
 		for _, p := range left {
 			if w.Expired[p.Host] {
-				return false, 0, stopUnconfirmed(p.Host, p.Slot)
+				return false, 0, unconfirmedStopError(p.Host, p.Slot)
 			}
 		}
 		if time.Since(lastStop) < reportTimeout {
@@ -365,68 +364,68 @@ func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revis
 		lastStop = time.Now()
 		return false, 0, st.stopStrays(ctx)
 	})
-	if errors.Is(err, errDeadline) {
+	if errors.Is(err, errWaitTimeout) {
 		return fmt.Errorf("instance %s on host %s did not stop within %s", left[0].Slot, left[0].Host, limit)
 	}
 	return err
 }
 
-// stopTimeout returns how long to wait for all revisions except the named one to exit. It includes
-// the grace period before unassigned processes are stopped.
-func (st *stopper) stopTimeout(name string) time.Duration {
+// stopTimeout returns how long to wait for all revisions except keepRevision to exit. It includes the
+// grace period before unassigned processes are stopped.
+func (st *stopper) stopTimeout(keepRevision string) time.Duration {
 	limit := commandTimeout
-	for _, other := range st.otherRevisions(name) {
+	for _, other := range st.otherRevisions(keepRevision) {
 		if rev := st.op.snapshot().Revision(other); rev.Exists() {
 			limit = max(limit, rev.Value.Template.DrainTime()+commandTimeout)
 		}
 	}
-	return limit + service.StrayAfter
+	return limit + service.StrayGracePeriod
 }
 
-// stopOthers stops all revisions except the named one once no gateway may route to them, and waits
-// for their processes to exit.
-func (st *stopper) stopOthers(ctx context.Context, r *saga.Run, name string) error {
-	for _, other := range st.otherRevisions(name) {
+// stopOtherRevisions stops all revisions except keepRevision once no gateway may route to them, and
+// waits for their processes to exit.
+func (st *stopper) stopOtherRevisions(ctx context.Context, r *saga.Run, keepRevision string) error {
+	for _, other := range st.otherRevisions(keepRevision) {
 		if !st.op.snapshot().Revision(other).Exists() {
 			continue
 		}
-		if err := st.stopWhenUnrouted(ctx, r, other, "replaced by "+name); err != nil {
+		if err := st.stopWhenUnrouted(ctx, r, other, "replaced by "+keepRevision); err != nil {
 			return err
 		}
 	}
-	return st.stopPredecessors(ctx, r, st.op.snapshot().Revision(name).Value)
+	return st.stopPredecessors(ctx, r, st.op.snapshot().Revision(keepRevision).Value)
 }
 
-// stopUnconfirmed returns the error for a slot that may still run because its host is unreachable.
-func stopUnconfirmed(host, slot string) error {
-	return failure(service.FailureHostUnreachable,
+// unconfirmedStopError returns the error for an instance that may still run on an unreachable host.
+func unconfirmedStopError(host, slot string) error {
+	return newFailure(service.FailureHostUnreachable,
 		"host %s is unreachable and may still run instance %s; if it is shut down permanently, "+
 			"run `fairlead hosts retire %[1]s`", host, slot)
 }
 
 // pendingStops tracks, for status output, instances that cannot stop while clients may use them.
 type pendingStops struct {
-	mu  sync.Mutex
-	all map[string]map[string]service.PendingStop // by service, then first instance
+	mu        sync.Mutex
+	byService map[string]map[string]service.PendingStop // inner key: PendingStop.Instances[0]
 }
 
 func (s *pendingStops) set(serviceName string, stop service.PendingStop) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.all == nil {
-		s.all = map[string]map[string]service.PendingStop{}
+	if s.byService == nil {
+		s.byService = map[string]map[string]service.PendingStop{}
 	}
-	if s.all[serviceName] == nil {
-		s.all[serviceName] = map[string]service.PendingStop{}
+	if s.byService[serviceName] == nil {
+		s.byService[serviceName] = map[string]service.PendingStop{}
 	}
-	s.all[serviceName][stop.Instances[0]] = stop
+	s.byService[serviceName][stop.Instances[0]] = stop
 }
 
-func (s *pendingStops) remove(serviceName, firstInstanceID string) {
+func (s *pendingStops) remove(serviceName string, stop service.PendingStop) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if delete(s.all[serviceName], firstInstanceID); len(s.all[serviceName]) == 0 {
-		delete(s.all, serviceName)
+	if delete(s.byService[serviceName], stop.Instances[0]); len(s.byService[serviceName]) == 0 {
+		delete(s.byService, serviceName)
 	}
 }
 
@@ -434,7 +433,7 @@ func (s *pendingStops) remove(serviceName, firstInstanceID string) {
 func (s *pendingStops) list(serviceName string) []service.PendingStop {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := slices.Collect(maps.Values(s.all[serviceName]))
+	out := slices.Collect(maps.Values(s.byService[serviceName]))
 	slices.SortFunc(out, func(a, b service.PendingStop) int {
 		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
 	})

@@ -39,7 +39,7 @@ func (p *fakeCallers) Withdraw(_ string, instances []string) {
 	}
 }
 
-func (p *fakeCallers) MayPick(_ string, instances []string) (out routing.StaleCallers) {
+func (p *fakeCallers) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	withdrawnAt, leaves := p.withdrawnAt[instances[0]]
@@ -47,9 +47,9 @@ func (p *fakeCallers) MayPick(_ string, instances []string) (out routing.StaleCa
 	case p.acknowledged:
 	case !leaves || published < 0:
 		out.Reason = "the current endpoint list, which still includes the instance"
-	case published < routing.Grace:
+	case published < routing.AckGracePeriod:
 		out.Add(1, func() string { return "service/web" })
-		out.Remaining = routing.Grace - published
+		out.RemainingWait = routing.AckGracePeriod - published
 	}
 	return out
 }

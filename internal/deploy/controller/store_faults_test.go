@@ -19,13 +19,13 @@ import (
 type faultStore struct {
 	store.Store
 	mu   sync.Mutex
-	from func(a store.Apply) bool // matches the first write to count; nil counts all
+	from func(a store.Transaction) bool // matches the first write to count; nil counts all
 	n    int
 	// at is the number of the write that fails; zero disables the fault.
 	at   int
 	mode faultMode
 	kill func()
-	hook func(n int, a store.Apply) // after each counted write
+	hook func(n int, a store.Transaction) // after each counted write
 	dead bool
 }
 
@@ -44,7 +44,7 @@ var (
 	errInjected = errors.New("the store failed")
 )
 
-func (p *faultStore) countWrite(a store.Apply) (n int, hit bool, err error) {
+func (p *faultStore) countWrite(a store.Transaction) (n int, hit bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dead {
@@ -64,7 +64,7 @@ func (p *faultStore) die() {
 	p.kill()
 }
 
-func (p *faultStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (p *faultStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	n, hit, err := p.countWrite(a)
 	if err != nil {
 		return store.Result{}, err
@@ -100,8 +100,8 @@ func (p *faultStore) count() int {
 }
 
 // writes returns a predicate that matches writes to the record. An empty name matches the whole kind.
-func writes(kind, name string) func(store.Apply) bool {
-	return func(a store.Apply) bool {
+func writes(kind, name string) func(store.Transaction) bool {
+	return func(a store.Transaction) bool {
 		for _, w := range a.Writes {
 			if w.Kind == kind && (name == "" || w.Name == name) {
 				return true

@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// teardownSaga deletes a service, even one that remains only in a gateway's routes. The record that
-// requests the deletion is removed last, and only if no concurrent deploy has overwritten it.
+// teardownSaga deletes a service: first its routes, then its instances, its records and finally its
+// tombstone. It also handles a service that remains only in a gateway's cached routes.
 type teardownSaga struct {
 	op        *operation
 	publisher *publisher
@@ -27,10 +27,10 @@ func (t *teardownSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkDelete, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "withdraw", Do: t.withdrawRoutes, Verify: t.verifyRoutesWithdrawn, NoUndo: forward},
-			{Name: "stop", Do: t.stopAll, Verify: t.verifyAllSlotsStopped, NoUndo: forward},
-			{Name: "erase", Do: t.erase, NoUndo: forward},
-			{Name: "forget", Do: t.removeTombstone, NoUndo: forward},
+			{Name: "withdraw", Do: t.withdrawRoutes, Verify: t.verifyRoutesWithdrawn, NoUndoReason: forward},
+			{Name: "stop", Do: t.stopAll, Verify: t.verifyAllSlotsStopped, NoUndoReason: forward},
+			{Name: "erase", Do: t.deleteRecords, NoUndoReason: forward},
+			{Name: "forget", Do: t.removeTombstone, NoUndoReason: forward},
 		},
 	}
 }
@@ -54,7 +54,7 @@ func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 
 func (t *teardownSaga) verifyRoutesWithdrawn(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	return corruptRoutesVersion(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Plan.Deleted), nil
+	return corruptRoutesVersion(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Current.Deleted), nil
 }
 
 // stopAll stops every slot of every revision and waits for the processes to exit.
@@ -71,13 +71,13 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	err := t.op.await(ctx, r, drain+commandTimeout, func() (bool, time.Duration, error) { return !t.anyProcess(), 0, nil })
+	err := t.op.await(ctx, r, drain+commandTimeout, func() (bool, time.Duration, error) { return !t.hasRunningProcess(), 0, nil })
 	r.SetText("%s stopped", plural(n, "instance"))
-	return ignoreError(err, errDeadline) // the hosts have persisted the stop commands
+	return ignoreError(err, errWaitTimeout) // the hosts have persisted the stop commands
 }
 
-// anyProcess reports whether a connected host still runs a process of the service.
-func (t *teardownSaga) anyProcess() bool {
+// hasRunningProcess reports whether a connected host still runs a process of the service.
+func (t *teardownSaga) hasRunningProcess() bool {
 	for _, h := range t.hosts.States() {
 		for _, i := range h.Instances {
 			if i.Service == t.op.service && i.State != fleet.InstanceExited && h.Connected {
@@ -94,8 +94,8 @@ func (t *teardownSaga) verifyAllSlotsStopped(context.Context, *saga.Run) (bool, 
 	}), nil
 }
 
-// erase deletes the service's events, sagas, revisions and finally its applied state, in batches.
-func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
+// deleteRecords deletes the service's events, sagas, revisions and finally its catalog, in batches.
+func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 	n := 0
 	for {
 		deletes := t.pendingDeletes(r.Record.ID)
@@ -103,7 +103,7 @@ func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
 			break
 		}
 		n += min(len(deletes), maxBatchSize)
-		if _, err := t.op.apply(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
+		if _, err := t.op.commit(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
 			return err
 		}
 	}
@@ -111,30 +111,30 @@ func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// pendingDeletes returns the writes that delete the service's events, revisions, applied state and
-// sagas. It spares the saga with ID self, which is performing the deletion.
-func (t *teardownSaga) pendingDeletes(self string) []any {
+// pendingDeletes returns the writes that delete the service's events, revisions, catalog and all
+// sagas except keepSagaID.
+func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	s := t.op.snapshot()
 	var out []any
 	for _, e := range s.Events {
-		out = append(out, drop(key(event.KindEvent, e.Value), e.Version))
+		out = append(out, deleteDoc(key(event.KindEvent, e.Value), e.Version))
 	}
 	for _, d := range s.Sagas {
-		if d.Value.ID != self {
-			out = append(out, drop(key(service.KindSaga, d.Value.ID), d.Version))
+		if d.Value.ID != keepSagaID {
+			out = append(out, deleteDoc(key(service.KindSaga, d.Value.ID), d.Version))
 		}
 	}
 	for _, d := range s.Revisions {
-		out = append(out, drop(key(service.KindRevision, d.Value.Name), d.Version))
+		out = append(out, deleteDoc(key(service.KindRevision, d.Value.Name), d.Version))
 	}
 	if s.Catalog.Exists() {
-		out = append(out, drop(key(service.KindCatalog, t.op.service), s.Catalog.Version))
+		out = append(out, deleteDoc(key(service.KindCatalog, t.op.service), s.Catalog.Version))
 	}
 	return out
 }
 
-// removeTombstone deletes the record that marks the service as deleted, and frees its host names. If
-// that record has changed because the service was deployed again, it leaves both in place.
+// removeTombstone deletes the service's tombstone and frees its host names. It does nothing if the
+// service has been deployed again in the meantime.
 func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {
@@ -142,10 +142,10 @@ func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
 		return nil
 	}
 	if s.Desired.Exists() {
-		r.Stage(drop(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service))
+		r.Stage(deleteDoc(key(service.KindDesired, t.op.service), s.Desired.Version), ownership.Release(t.op.service))
 	}
 	for _, c := range s.Claims {
-		r.Stage(drop(key(service.KindHostName, c.Value), c.Version))
+		r.Stage(deleteDoc(key(service.KindHostName, c.Value), c.Version))
 	}
 	return nil
 }

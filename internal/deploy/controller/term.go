@@ -10,11 +10,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// term holds the components that the controller creates each time this replica becomes the leader. It
-// implements watchcache.Index to receive store changes and pass them on to those components.
-type term struct {
+// leaderTerm holds the components that the controller creates each time this replica becomes the
+// leader. It implements watchcache.Index to pass store changes on to them.
+type leaderTerm struct {
 	leadership  *leader.Term
-	mirror      *mirror
+	cache       *storeCache
 	writer      *writer
 	cluster     *cluster
 	feed        *routeFeed
@@ -23,46 +23,46 @@ type term struct {
 	hostMonitor *hostMonitor
 	reconciler  *reconciler
 	metrics     *metrics
-	clocks      clocks
+	timers      timers
 	stops       pendingStops
 	running     sync.WaitGroup
-	pending     storeChanges // since the last call to Updated
+	pending     storeChanges // changes that the components have not been notified of
 }
 
 // storeChanges records whether the store was fully reloaded, and which kinds of record changed.
 type storeChanges struct{ reloaded, routes, gateways, hosts bool }
 
-func (c *Controller) newTerm(leadership *leader.Term) *term {
+func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	cfg := &c.cfg
-	t := &term{leadership: leadership, mirror: newMirror(cfg.DigestKey), metrics: c.metrics, clocks: newClocks()}
+	t := &leaderTerm{leadership: leadership, cache: newStoreCache(cfg.DigestKey), metrics: c.metrics, timers: newTimers()}
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
 	newExecutor := func(name string, work service.Work) *executor { return c.newExecutor(t, name, work) }
-	t.writer = &writer{leadership: leadership, mirror: t.mirror, ids: c.ids}
+	t.writer = &writer{leadership: leadership, cache: t.cache, ids: c.ids}
 	t.cluster = &cluster{
-		leadership: t.leadership, mirror: t.mirror, clocks: &t.clocks, hosts: cfg.Hosts, gateways: cfg.Gateways,
+		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
 		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, termStart: time.Now(),
 	}
 	t.feed = &routeFeed{
-		leadership: t.leadership, mirror: t.mirror, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
+		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
 		setGateways: cfg.SetGateways, running: &t.running, metrics: c.metrics, log: cfg.Logger,
-		drifts: map[string]drift{},
+		drifts: map[string]routeDrift{},
 	}
 	t.recovery = &recovery{
-		leadership: t.leadership, mirror: t.mirror, writer: t.writer, cluster: t.cluster, feed: t.feed,
+		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, feed: t.feed,
 		gateways: cfg.Gateways, verdicts: cfg.Verdicts, minReady: cfg.MinReady, alerts: newAlertSet(),
 		restoreAlert: c.restoreAlert, metrics: c.metrics, log: cfg.Logger,
 	}
 	t.members = &membership{
-		leadership: t.leadership, mirror: t.mirror, writer: t.writer, clocks: &t.clocks, cluster: t.cluster,
+		leadership: t.leadership, cache: t.cache, writer: t.writer, timers: &t.timers, cluster: t.cluster,
 		recovery: t.recovery, hosts: cfg.Hosts, gateways: cfg.Gateways, alerts: newAlertSet(),
-		metrics: c.metrics, log: cfg.Logger, absent: map[string]time.Duration{},
+		metrics: c.metrics, log: cfg.Logger, unreachableFor: map[string]time.Duration{},
 	}
 	t.hostMonitor = &hostMonitor{
-		leadership: t.leadership, mirror: t.mirror, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
+		leadership: t.leadership, cache: t.cache, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
 		log: cfg.Logger,
 	}
 	t.reconciler = &reconciler{
-		mirror: t.mirror, clocks: &t.clocks, cluster: t.cluster, feed: t.feed, hosts: cfg.Hosts,
+		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, hosts: cfg.Hosts,
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
 		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}
@@ -70,42 +70,42 @@ func (c *Controller) newTerm(leadership *leader.Term) *term {
 }
 
 // run runs the reconciler and the host and gateway monitors until ctx is done.
-func (t *term) run(ctx context.Context) {
+func (t *leaderTerm) run(ctx context.Context) {
 	t.metrics.setLeader(true)
 	t.running.Go(func() { t.members.watchMembers(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
-	t.running.Go(func() { t.hostMonitor.watchRejected(ctx) })
-	t.running.Go(func() { t.reconciler.reconcile(ctx) })
+	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
+	t.running.Go(func() { t.reconciler.run(ctx) })
 	<-ctx.Done()
 	t.metrics.setLeader(false)
 	t.running.Wait()
 }
 
-// Load replaces the in-memory copy of the store with documents, its records as of commit sequence.
-func (t *term) Load(documents []store.Document, sequence uint64) {
-	t.mirror.load(documents, sequence)
+// Load replaces the cached records with a full copy of the store, read at the given sequence.
+func (t *leaderTerm) Load(documents []store.Document, sequence uint64) {
+	t.cache.load(documents, sequence)
 	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}
 }
 
 // Apply updates the in-memory copy of the store with one commit.
-func (t *term) Apply(commit store.Commit) {
-	t.pending.routes, t.pending.gateways, t.pending.hosts = t.mirror.apply(commit)
+func (t *leaderTerm) Apply(commit store.Commit) {
+	t.pending.routes, t.pending.gateways, t.pending.hosts = t.cache.apply(commit)
 }
 
-// Updated notifies gateways, hosts and the reconciler of the changes from Load or Apply.
-func (t *term) Updated() {
+// Updated is called after the cached store changes. It notifies gateways, hosts and the reconciler.
+func (t *leaderTerm) Updated() {
 	if t.pending.reloaded {
 		t.feed.markUnverified()
 	}
 	if t.pending.hosts {
-		t.mirror.markAllDirty()
+		t.cache.markAllDirty()
 	}
 	if t.pending.routes {
-		t.feed.offer()
+		t.feed.sendTable()
 	}
 	if t.pending.gateways {
 		t.feed.notifyHosts()
 	}
 	t.pending = storeChanges{}
-	t.mirror.wakeReconciler()
+	t.cache.wakeReconciler()
 }

@@ -27,11 +27,11 @@ func (t *trafficSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkTraffic, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "capacity", Do: t.ensureCapacity, Verify: t.verifyCapacity, DeferSave: true, NoUndo: "unused revisions are collected later"},
+			{Name: "capacity", Do: t.ensureCapacity, Verify: t.verifyCapacity, DeferSave: true, NoUndoReason: "unused revisions are collected later"},
 			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restorePreviousRoutes},
-			{Name: "record", Do: t.recordTraffic, NoUndo: "single atomic commit"},
+			{Name: "record", Do: t.recordTraffic, NoUndoReason: "single atomic commit"},
 		},
-		Terminal: service.IsReleaseFailure,
+		IsPermanentFailure: service.IsReleaseFailure,
 	}
 }
 
@@ -39,7 +39,7 @@ func (t *trafficSaga) definition() saga.Definition {
 // they are ready.
 func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	shares, _, err := desiredRoutes(s, s.TargetLatest())
+	shares, _, err := desiredRoutes(s, s.EffectiveLatestRevision())
 	if err != nil {
 		return err
 	}
@@ -59,57 +59,57 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 // verifyCapacity reports whether each target revision has enough live instances for its traffic.
 func (t *trafficSaga) verifyCapacity(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	shares, _, err := desiredRoutes(s, s.TargetLatest())
+	shares, _, err := desiredRoutes(s, s.EffectiveLatestRevision())
 	return err == nil && !slices.ContainsFunc(shares, func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
 }
 
 func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	_, plan, err := desiredRoutes(s, s.TargetLatest())
+	_, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
 	if err != nil {
 		return err
 	}
-	if err := t.publisher.publish(ctx, r, plan); err != nil {
+	if err := t.publisher.publish(ctx, r, route); err != nil {
 		return err
 	}
 	acks, err := t.publisher.awaitPropagation(ctx, r)
 	if err != nil {
 		return err
 	}
-	r.SetText("%s; %s", service.PlanText(plan), acks.Text())
+	r.SetText("%s; %s", service.RouteText(route), acks.Text())
 	return nil
 }
 
 // verifyRoutes reports whether the published routes match the desired traffic split.
 func (t *trafficSaga) verifyRoutes(_ context.Context, _ *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	_, plan, err := desiredRoutes(s, s.TargetLatest())
-	return err == nil && routetable.SamePlan(s.Routes.Value.Plan, plan), err
+	_, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
+	return err == nil && routetable.SameRouting(s.Routes.Value.Current, route), err
 }
 
 func (t *trafficSaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) error {
 	const reason = "the traffic change failed"
-	if r.Record.Effects[service.EffectQueueUntil] != "" || t.op.exclusive(service.Primary(t.op.snapshot().Catalog.Value.Traffic)) {
+	if r.Record.Effects[service.EffectQueueUntil] != "" || t.op.isExclusive(service.Primary(t.op.snapshot().Catalog.Value.Traffic)) {
 		return t.handover.revert(ctx, r, reason)
 	}
 	return t.publisher.revert(ctx, reason)
 }
 
-// recordTraffic records the published traffic split as applied, in the saga's next commit.
+// recordTraffic adds the published traffic split to the catalog, in the saga's next commit.
 func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	latest := s.TargetLatest()
-	shares, plan, err := desiredRoutes(s, latest)
+	latest := s.EffectiveLatestRevision()
+	shares, route, err := desiredRoutes(s, latest)
 	if err != nil {
 		return err
 	}
-	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
+	if !routetable.SameRouting(s.Routes.Value.Current, route) {
 		return fmt.Errorf("%w: the published routes no longer match the desired traffic", saga.ErrSuperseded)
 	}
 	c := s.Catalog
 	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.rollbackWindow)
-	c.Value.Hosts = s.DesiredFor(latest).AllHostNames()
-	r.Stage(putCatalog(c), checkDoc(service.KindRoutes, t.op.service, s.Routes), checkDoc(service.KindDesired, t.op.service, s.Desired))
+	c.Value.HostNames = s.DesiredFor(latest).AllHostNames()
+	r.Stage(putCatalog(c), requireUnchanged(service.KindRoutes, t.op.service, s.Routes), requireUnchanged(service.KindDesired, t.op.service, s.Desired))
 	reportServing(r, c.Value)
 	return nil
 }
@@ -122,6 +122,6 @@ func reportServing(r *saga.Run, c service.Catalog) {
 			serving = append(serving, p.Revision)
 		}
 	}
-	r.SetText("%s", c.Serving())
+	r.SetText("%s", c.TrafficSummary())
 	r.SetDetails(details{"serving": strings.Join(serving, ", ")})
 }

@@ -100,7 +100,7 @@ func TestRollback_WarmRevisionTakesOneWrite(t *testing.T) {
 		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
 		before := p.count()
 		published := 0
-		p.hook = func(n int, a store.Apply) {
+		p.hook = func(n int, a store.Transaction) {
 			if published == 0 && writes(service.KindRoutes, "hello")(a) {
 				published = n - before
 			}
@@ -211,7 +211,7 @@ func TestRollback_UnreadyRevisionGetsNoTraffic(t *testing.T) {
 func TestRollback_FailedRecordStepIsUndone(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		var requested bool
-		p := &faultStore{mode: errorBeforeCommit, from: func(a store.Apply) bool { return requested && writes(service.KindCatalog, "hello")(a) }, at: 1}
+		p := &faultStore{mode: errorBeforeCommit, from: func(a store.Transaction) bool { return requested && writes(service.KindCatalog, "hello")(a) }, at: 1}
 		c := r.start(options{warm: time.Hour, wrap: func(s store.Store) store.Store { p.Store = s; return p }})
 		p.kill = c.cancel
 		r.deploy("hello", "one")
@@ -267,7 +267,7 @@ func TestAbort_DeployIsNotRetried(t *testing.T) {
 		stop()
 		// Deploying the same release again creates a new revision.
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
-		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Aborted = []string{"two"}, 0 })
+		r.write("hello", func(d *service.Desired) { d.Template.Command, d.AbortedGeneration = []string{"two"}, 0 })
 		r.awaitServing(10*time.Second, "hello", "hello-00003")
 	})
 }
@@ -376,12 +376,12 @@ func TestRollback_RepeatedGoesFurtherBack(t *testing.T) {
 func (r *fixture) recordPlans(p *faultStore, name string) (all func() []string) {
 	var mu sync.Mutex
 	var plans []string
-	p.hook = func(_ int, a store.Apply) {
+	p.hook = func(_ int, a store.Transaction) {
 		if writes(service.KindRoutes, name)(a) {
 			routes, _ := get[service.Routes](r, service.KindRoutes, name)
 			mu.Lock()
 			defer mu.Unlock()
-			plans = append(plans, service.PlanText(routes.Plan))
+			plans = append(plans, service.RouteText(routes.Current))
 		}
 	}
 	return func() []string {
@@ -432,7 +432,7 @@ func TestTraffic_NotUndoneByScaleOrPause(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		plans := r.recordPlans(p, "hello")
 		stop := r.forbidOutage("hello", "g1")
-		r.gateways.Gateway("g1").Lag(3 * time.Second)
+		r.gateways.Gateway("g1").SetLag(3 * time.Second)
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
 		}

@@ -20,70 +20,72 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// writer commits to the store, then waits for the in-memory mirror so that reads see the commit.
+// writer commits to the store, then waits for the cache to catch up so that reads see the commit.
 type writer struct {
 	leadership *leader.Term
-	mirror     *mirror
+	cache      *storeCache
 	ids        *idGenerator
 }
 
-// apply commits the staged writes and checks atomically and returns the commit's sequence. After
-// a conflict it waits until the mirror has the conflicting document and returns saga.ErrStale.
-func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
-	var a store.Apply
+// commit stores the staged items in one transaction and returns its sequence number. Each item is a
+// store.Write, []store.Write, store.Check or useReservedSpace. On a conflict, commit waits for the
+// cache to catch up and returns saga.ErrStale.
+func (w *writer) commit(ctx context.Context, staged ...any) (uint64, error) {
+	var tx store.Transaction
 	for _, x := range staged {
 		switch x := x.(type) {
 		case store.Write:
-			a.Writes = append(a.Writes, x)
+			tx.Writes = append(tx.Writes, x)
 		case []store.Write:
-			a.Writes = append(a.Writes, x...)
+			tx.Writes = append(tx.Writes, x...)
 		case store.Check:
-			a.Checks = append(a.Checks, x)
-		case essential:
-			a.Essential = true
+			tx.Checks = append(tx.Checks, x)
+		case useReservedSpace:
+			tx.Essential = true
 		default:
 			panic(fmt.Sprintf("controller: cannot stage a %T", x))
 		}
 	}
-	sequence, err := w.leadership.Apply(ctx, a)
+	sequence, err := w.leadership.Apply(ctx, tx)
 	if conflict := store.AsConflict(err); conflict != nil {
-		return 0, cmp.Or(w.leadership.Wait(ctx, conflict.Current.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
+		return 0, cmp.Or(w.leadership.WaitIndexed(ctx, conflict.Current.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
 	}
 	if err != nil {
 		return 0, err
 	}
-	return sequence, w.leadership.Wait(ctx, sequence)
+	return sequence, w.leadership.WaitIndexed(ctx, sequence)
 }
 
-// eventWrite returns a write that adds an event of saga r to the named service's history.
-func (w *writer) eventWrite(name string, r saga.Record, kind string, a alert.Alert) store.Write {
-	return put(key(event.KindEvent, name+"."+w.ids.next()), 0, event.Event{
-		Service: name, At: time.Now(), Generation: r.Generation,
+// eventWrite builds a store write that adds an event about saga r to the service's history.
+func (w *writer) eventWrite(serviceName string, r saga.Record, kind string, message alert.Alert) store.Write {
+	return put(key(event.KindEvent, serviceName+"."+w.ids.next()), 0, event.Event{
+		Service: serviceName, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
-	}.With(a))
+	}.WithAlert(message))
 }
 
-// serviceEventWrite builds the write that records a in the service's history, outside any saga.
-func (w *writer) serviceEventWrite(name, kind string, a alert.Alert) store.Write {
-	return w.eventWrite(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, a)
+// serviceEventWrite builds a store write that adds an event to the service's history.
+func (w *writer) serviceEventWrite(serviceName, kind string, message alert.Alert) store.Write {
+	return w.eventWrite(serviceName, saga.Record{Generation: w.cache.snapshot(serviceName).Desired.Value.Generation}, kind, message)
 }
 
-// essential marks a commit that is needed for recovery and may use the store's reserved disk space.
-type essential struct{}
+// useReservedSpace, when passed to writer.commit, lets the transaction use the disk space that the
+// store reserves for recovery.
+type useReservedSpace struct{}
 
-// put returns a write that stores v as JSON if the record is still at version. Version zero requires
+// put returns a write that stores v as JSON if the record is still at expectedVersion. Zero requires
 // that the record does not exist.
-func put(key store.Key, version uint64, v any) store.Write {
+func put(key store.Key, expectedVersion uint64, v any) store.Write {
 	b, err := json.Marshal(v)
 	if err != nil { // all record types are encodable
 		panic("controller: cannot encode " + key.String() + ": " + err.Error())
 	}
-	return store.Write{Key: key, Expect: version, Body: b}
+	return store.Write{Key: key, Expect: expectedVersion, Body: b}
 }
 
-// drop returns a write that deletes the record if it is still at version.
-func drop(key store.Key, version uint64) store.Write {
-	return store.Write{Key: key, Expect: version, Delete: true}
+// deleteDoc returns a write that deletes the record if it is still at expectedVersion.
+func deleteDoc(key store.Key, expectedVersion uint64) store.Write {
+	return store.Write{Key: key, Expect: expectedVersion, Delete: true}
 }
 
 func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }
@@ -93,13 +95,13 @@ func putRevision(d service.Doc[service.Revision]) store.Write {
 	return put(key(service.KindRevision, d.Value.Name), d.Version, d.Value)
 }
 
-// putCatalog returns a write that stores a service's applied state if it is still at d.Version.
+// putCatalog returns a write that stores the catalog if its record is still at d.Version.
 func putCatalog(d service.Doc[service.Catalog]) store.Write {
 	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
 }
 
-// checkDoc returns a precondition that d is unchanged in the store.
-func checkDoc[T any](kind, name string, d service.Doc[T]) store.Check {
+// requireUnchanged returns a precondition that d is unchanged in the store.
+func requireUnchanged[T any](kind, name string, d service.Doc[T]) store.Check {
 	return store.Check{Key: key(kind, name), Version: d.Version}
 }
 

@@ -17,25 +17,25 @@ import (
 // only in a gateway's cached routes, so that the gateway learns of the removal.
 func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	d, _, err := w.State.Desired(ctx, r.Service)
-	if gateway := w.State.OrphanGateway(r.Service); errors.Is(err, errcode.NotFound) && gateway != "" {
+	if gateway := w.State.GatewayWithOrphanedRoute(r.Service); errors.Is(err, errcode.NotFound) && gateway != "" {
 		d = service.Desired{Service: r.Service, Generation: 1, Deleted: true, By: r.Author.By, At: r.Author.At}
 		if err := d.Validate(); err != nil {
 			return 0, err
 		}
-		verb := fmt.Sprintf("deletion of the orphaned route on gateway %s", gateway)
-		return d.Generation, w.commit(ctx, &change{next: d, verb: verb})
+		action := fmt.Sprintf("deletion of the orphaned route on gateway %s", gateway)
+		return d.Generation, w.commit(ctx, &change{newState: d, action: action})
 	}
 	if err != nil || d.Deleted {
 		return d.Generation, err
 	}
-	return w.edit(ctx, r, "delete", func(c *change) (service.Desired, error) {
-		return c.old.Delete(r.Author), nil
+	return w.update(ctx, r, "delete", func(c *change) (service.Desired, error) {
+		return c.oldState.Delete(r.Author), nil
 	})
 }
 
 // DeleteRevision deletes the record of a revision that is neither running nor referenced.
 func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string) error {
-	return retry(func() error {
+	return retryOnConflict(func() error {
 		if _, _, err := w.State.Desired(ctx, r.Service); err != nil {
 			return err
 		}
@@ -51,13 +51,13 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 			return errcode.New(errcode.Conflict, hint, "cannot delete revision %s: %s", rev.Value.Name, reason)
 		}
 		var tx records.Tx
-		tx.Check(service.KindDesired, s.Service, s.Desired.Version)
-		tx.Check(service.KindCatalog, s.Service, s.Catalog.Version)
-		tx.Check(service.KindRoutes, s.Service, s.Routes.Version)
+		tx.RequireVersion(service.KindDesired, s.Service, s.Desired.Version)
+		tx.RequireVersion(service.KindCatalog, s.Service, s.Catalog.Version)
+		tx.RequireVersion(service.KindRoutes, s.Service, s.Routes.Version)
 		tx.Delete(service.KindRevision, revision, rev.Version)
 		addEvent(&tx, event.Event{
 			Service: s.Service, At: r.Author.At, Generation: s.Desired.Value.Generation, Revision: revision,
-		}.With(alert.New("RevisionDeleted", "revision {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "unknown"))))
+		}.WithAlert(alert.New("RevisionDeleted", "revision {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "unknown"))))
 		return tx.Commit(ctx, w.Store)
 	})
 }
@@ -83,7 +83,7 @@ func retentionReason(s *service.Snapshot, w *service.World, r service.Revision) 
 	if inUse := s.RetentionReason(r); inUse != "" {
 		return inUse, wait
 	}
-	if reached, ok := s.Reachability(w).Revision(r.Name); ok {
+	if reached, ok := s.Reachability(w).MayRouteToRevision(r.Name); ok {
 		return reached, wait
 	}
 	switch {

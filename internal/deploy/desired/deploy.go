@@ -34,16 +34,16 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 		return Result{}, err
 	}
 	d.Author = r.Author
-	defer w.Artifacts.Pin()()
-	err = retry(func() (err error) {
-		result, err = w.deploy(ctx, r, d)
+	defer w.Artifacts.PauseGC()()
+	err = retryOnConflict(func() (err error) {
+		result, err = w.tryDeploy(ctx, r, d)
 		return err
 	})
 	return result, err
 }
 
-func (w *Writer) deploy(ctx context.Context, r Request, d Deployment) (Result, error) {
-	c, err := w.startChange(ctx, r.Service, r.Expected)
+func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result, error) {
+	c, err := w.startChange(ctx, r.Service, r.ExpectedGeneration)
 	if err != nil {
 		return Result{}, err
 	}
@@ -55,49 +55,49 @@ func (w *Writer) deploy(ctx context.Context, r Request, d Deployment) (Result, e
 	if err != nil {
 		return Result{}, err
 	}
-	c.verb = "deploy"
-	if c.next, err = service.Deploy(c.old, r.Service, d.DeployEdit, catalog, revisions); err != nil {
+	c.action = "deploy"
+	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := setTraffic(&c.next, d, revisions); err != nil {
+	if err := setTraffic(&c.newState, d, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := c.next.CheckExclusive(catalog, revisions); err != nil {
+	if err := c.newState.CheckExclusive(catalog, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := w.Artifacts.Check(ctx, c.next.Template.Artifact); err != nil {
+	if err := w.Artifacts.CheckUploaded(ctx, c.newState.Template.Artifact); err != nil {
 		return Result{}, err
 	}
-	if service.UpToDate(c.old, c.next, catalog, revisions) {
-		return Result{Generation: c.old.Generation, Unchanged: true, Message: unchangedMessage(*c.old, catalog)}, nil
+	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
+		return Result{Generation: c.oldState.Generation, Unchanged: true, Message: unchangedMessage(*c.oldState, catalog)}, nil
 	}
 	if err := w.commit(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.next.Generation, Message: strings.Join(append(deployNotes(c.next), w.State.MissingMembers(ctx)...), "\n")}, nil
+	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx)...), "\n")}, nil
 }
 
-// startChange begins an update by reading the service's desired state. It returns a conflict if the
-// stored generation differs from the given one. Zero expects a new or deleted service.
-func (w *Writer) startChange(ctx context.Context, name string, generation int32) (change, error) {
+// startChange begins an update by reading the service's desired state. It returns a conflict unless
+// the service is at expectedGeneration. Pass zero for a new or deleted service.
+func (w *Writer) startChange(ctx context.Context, name string, expectedGeneration int32) (change, error) {
 	old, version, found, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, name)
 	if err != nil {
 		return change{}, err
 	}
 	hint := fmt.Sprintf("check `fairlead get %s`, then retry", name)
 	switch {
-	case !found && generation != 0:
+	case !found && expectedGeneration != 0:
 		return change{}, conflictError(name, store.Document{})
 	case !found:
 		return change{}, nil
-	case generation == 0 && old.Deleted, generation == old.Generation:
-		return change{old: &old, version: version}, nil
+	case expectedGeneration == 0 && old.Deleted, expectedGeneration == old.Generation:
+		return change{oldState: &old, version: version}, nil
 	}
-	return change{}, generationConflict(old, hint)
+	return change{}, generationConflictError(old, hint)
 }
 
-// setTraffic replaces next's traffic split if the deployment specifies one.
-func setTraffic(next *service.Desired, d Deployment, revisions []service.Revision) error {
+// setTraffic replaces the traffic split in newState if the deployment specifies one.
+func setTraffic(newState *service.Desired, d Deployment, revisions []service.Revision) error {
 	if !d.SetTraffic {
 		return nil
 	}
@@ -105,15 +105,15 @@ func setTraffic(next *service.Desired, d Deployment, revisions []service.Revisio
 		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
 	}
 	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !targetsLatest(t) })
-	next.Traffic = nil
+	newState.Traffic = nil
 	if len(parts) == 1 && targetsLatest(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
 		return nil // an empty split means 100% to the latest revision
 	}
-	set, err := service.SetTraffic(*next, parts, nil, revisions)
+	set, err := service.SetTraffic(*newState, parts, nil, revisions)
 	if err != nil {
 		return err
 	}
-	next.Traffic = set.Traffic
+	newState.Traffic = set.Traffic
 	return nil
 }
 
@@ -132,7 +132,7 @@ func unchangedMessage(d service.Desired, catalog service.Catalog) string {
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired) []string {
 	var notes []string
-	if pinned := d.Pinned(); pinned != "" {
+	if pinned := d.PinnedTrafficText(); pinned != "" {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	if d.Template.Dir != "" {

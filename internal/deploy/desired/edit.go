@@ -17,52 +17,52 @@ import (
 
 // Scale sets a service's instance count and returns the new generation.
 func (w *Writer) Scale(ctx context.Context, r Request, instances int) (int32, error) {
-	return w.edit(ctx, r, "scale", func(c *change) (service.Desired, error) {
-		return c.old.Scale(instances, r.Author)
+	return w.update(ctx, r, "scale", func(c *change) (service.Desired, error) {
+		return c.oldState.Scale(instances, r.Author)
 	})
 }
 
 // Restart requests the replacement of a service's instances and returns the new generation.
 func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
-	return w.edit(ctx, r, "restart", func(c *change) (service.Desired, error) {
-		return c.old.Restart(r.Author), nil
+	return w.update(ctx, r, "restart", func(c *change) (service.Desired, error) {
+		return c.oldState.Restart(r.Author), nil
 	})
 }
 
 // SetTraffic changes the traffic split or points tags at revisions, and returns the new generation.
 func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
-	return w.editRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
-		next, err := service.SetTraffic(*c.old, slices.Clone(split), tags, s.revisions)
-		c.verb += " " + formatTraffic(next)
+	return w.updateRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
+		next, err := service.SetTraffic(*c.oldState, slices.Clone(split), tags, s.revisions)
+		c.action += " " + formatTraffic(next)
 		return next, err
 	})
 }
 
 // Abort cancels the rollout in progress and returns the new generation.
 func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "abort", func(c *change, s rolloutState) (service.Desired, error) {
-		return service.Abort(*c.old, s.catalog, s.revisions, s.sagas)
+	return w.updateRollout(ctx, r, "abort", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Abort(*c.oldState, s.catalog, s.revisions, s.sagas)
 	})
 }
 
 // Retry runs a failed deploy, rollback or traffic change again, and returns the new generation.
 func (w *Writer) Retry(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "retry", func(c *change, s rolloutState) (service.Desired, error) {
-		return service.Retry(*c.old, s.sagas)
+	return w.updateRollout(ctx, r, "retry", func(c *change, s rolloutState) (service.Desired, error) {
+		return service.Retry(*c.oldState, s.sagas)
 	})
 }
 
 // Pause stops the rollout in progress before its next step and returns the new generation.
 func (w *Writer) Pause(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "pause", func(c *change, _ rolloutState) (service.Desired, error) {
-		return service.Pause(*c.old)
+	return w.updateRollout(ctx, r, "pause", func(c *change, _ rolloutState) (service.Desired, error) {
+		return service.Pause(*c.oldState)
 	})
 }
 
 // Resume continues a paused rollout and returns the new generation.
 func (w *Writer) Resume(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "resume", func(c *change, _ rolloutState) (service.Desired, error) {
-		return service.Resume(*c.old)
+	return w.updateRollout(ctx, r, "resume", func(c *change, _ rolloutState) (service.Desired, error) {
+		return service.Resume(*c.oldState)
 	})
 }
 
@@ -79,8 +79,8 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 	if err != nil {
 		return 0, choice, err
 	}
-	generation, err = w.editRollout(ctx, r, "rollback", func(c *change, s rolloutState) (next service.Desired, err error) {
-		if choice, err = service.ChooseRollback(*c.old, s.catalog, s.revisions, o.To); err != nil {
+	generation, err = w.updateRollout(ctx, r, "rollback", func(c *change, s rolloutState) (next service.Desired, err error) {
+		if choice, err = service.ChooseRollback(*c.oldState, s.catalog, s.revisions, o.To); err != nil {
 			return next, err
 		}
 		if o.ExpectedRevision != "" && choice.Revision != o.ExpectedRevision {
@@ -94,18 +94,18 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			}
 		}
 		if o.DryRun {
-			return *c.old, nil
+			return *c.oldState, nil
 		}
-		c.verb += " to " + choice.Revision + " (" + choice.Reason + ")"
-		next = service.Rollback(*c.old, s.catalog, choice, s.revisions)
+		c.action += " to " + choice.Revision + " (" + choice.Reason + ")"
+		next = service.Rollback(*c.oldState, s.catalog, choice, s.revisions)
 		return next, next.Validate()
 	})
 	return generation, choice, err
 }
 
-// edit stores the desired state that derive returns, if it changed, and returns its generation. It
-// calls derive again after a write conflict. verb names the change in the event log.
-func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*change) (service.Desired, error)) (int32, error) {
+// update stores the desired state that modify returns, and returns the resulting generation. After a
+// write conflict, it calls modify again. action names the change in the event log.
+func (w *Writer) update(ctx context.Context, r Request, action string, modify func(*change) (service.Desired, error)) (int32, error) {
 	for attempt := 1; ; attempt++ {
 		old, version, err := w.State.Desired(ctx, r.Service)
 		switch {
@@ -113,17 +113,17 @@ func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*
 			return 0, err
 		case old.Deleted:
 			return 0, errcode.New(errcode.Conflict, "run `fairlead deploy` to recreate it", "service %s is being deleted", r.Service)
-		case r.Expected != 0 && r.Expected != old.Generation:
-			return 0, generationConflict(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
+		case r.ExpectedGeneration != 0 && r.ExpectedGeneration != old.Generation:
+			return 0, generationConflictError(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
-		c := &change{old: &old, version: version, verb: verb}
-		if c.next, err = derive(c); err != nil || c.next.Generation == old.Generation {
+		c := &change{oldState: &old, version: version, action: action}
+		if c.newState, err = modify(c); err != nil || c.newState.Generation == old.Generation {
 			return old.Generation, err
 		}
-		c.next.By, c.next.At = r.Author.By, r.Author.At
+		c.newState.By, c.newState.At = r.Author.By, r.Author.At
 		err = w.commit(ctx, c)
 		if attempt == maxAttempts || store.AsConflict(err) == nil && !errors.Is(err, errcode.Conflict) {
-			return c.next.Generation, err
+			return c.newState.Generation, err
 		}
 	}
 }
@@ -135,15 +135,16 @@ type rolloutState struct {
 	sagas     []saga.Record
 }
 
-// editRollout is like edit, but also passes the service's revisions and rollout progress to derive.
-// If the applied state (Catalog) changes before the commit, derive is called again.
-func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive func(*change, rolloutState) (service.Desired, error)) (int32, error) {
-	return w.edit(ctx, r, verb, func(c *change) (next service.Desired, err error) {
+// updateRollout stores the desired state that modify computes from the service's rollout state, and
+// returns the resulting generation. If the catalog changes meanwhile, it calls modify again. action
+// names the change in the event log.
+func (w *Writer) updateRollout(ctx context.Context, r Request, action string, modify func(*change, rolloutState) (service.Desired, error)) (int32, error) {
+	return w.update(ctx, r, action, func(c *change) (next service.Desired, err error) {
 		catalog, version, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
 		if err != nil {
 			return next, err
 		}
-		c.Check(service.KindCatalog, r.Service, version)
+		c.RequireVersion(service.KindCatalog, r.Service, version)
 		s := rolloutState{catalog: catalog}
 		if s.revisions, err = w.State.Revisions(ctx, r.Service); err != nil {
 			return next, err
@@ -151,7 +152,7 @@ func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive
 		if s.sagas, err = w.State.Sagas(ctx, r.Service); err != nil {
 			return next, err
 		}
-		return derive(c, s)
+		return modify(c, s)
 	})
 }
 

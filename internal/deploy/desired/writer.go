@@ -22,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Writer changes the desired state of services. Its edit methods return the new generation.
+// Writer changes the desired state of services.
 type Writer struct {
 	Store     store.Store
 	State     *state.Reader
@@ -33,49 +33,49 @@ type Writer struct {
 type Request struct {
 	Service string
 	Author  service.Author
-	// Expected is the generation that the author read. Zero accepts any generation, except in
-	// Deploy, where it requires that the service does not exist.
-	Expected int32
+	// ExpectedGeneration makes the request fail if the service is at another generation. Zero disables
+	// the check, except in Deploy, where it requires a new or deleted service.
+	ExpectedGeneration int32
 }
 
 const maxAttempts = 5 // for a write that conflicts with concurrent writes
 
-// change is an uncommitted update of a service's desired state from old to next.
+// change is an uncommitted update of a service's desired state.
 type change struct {
 	records.Tx
-	old     *service.Desired // nil for a new service
-	version uint64           // store version of old
-	next    service.Desired
-	verb    string // names the change in the event log, such as "scale"
+	oldState *service.Desired // nil for a new service
+	version  uint64           // store version of oldState
+	newState service.Desired
+	action   string // names the change in the event log, such as "scale"
 }
 
 // commit atomically stores the new desired state and an event, and reserves the service's name and
 // host names so that no other service can take them.
 func (w *Writer) commit(ctx context.Context, c *change) error {
-	name := c.next.Service
-	c.Essential = c.next.Deleted
-	c.Put(service.KindDesired, name, c.version, c.next)
-	if c.old == nil {
+	name := c.newState.Service
+	c.Essential = c.newState.Deleted
+	c.Put(service.KindDesired, name, c.version, c.newState)
+	if c.oldState == nil {
 		claim, err := ownership.Claim(ctx, w.Store, name, ownership.Host)
 		if err != nil {
 			return err
 		}
 		c.Add(claim)
 	}
-	if !c.next.Deleted {
-		for _, host := range c.next.HostNames {
+	if !c.newState.Deleted {
+		for _, host := range c.newState.HostNames {
 			if err := w.claimHostName(ctx, c, host); err != nil {
 				return err
 			}
 		}
 	}
 	reason := alert.Reason("ChangeRequested")
-	if c.next.Deleted {
+	if c.newState.Deleted {
 		reason = "DeleteRequested"
 	}
 	addEvent(&c.Tx, event.Event{
-		Service: name, At: c.next.At, Generation: c.next.Generation,
-	}.With(alert.New(reason, "{change} requested by {by}", c.verb, cmp.Or(c.next.By, "unknown"))))
+		Service: name, At: c.newState.At, Generation: c.newState.Generation,
+	}.WithAlert(alert.New(reason, "{change} requested by {by}", c.action, cmp.Or(c.newState.By, "unknown"))))
 	err := c.Commit(ctx, w.Store)
 	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == c.Writes[0].Key {
 		return conflictError(name, conflict.Current)
@@ -91,20 +91,20 @@ func addEvent(tx *records.Tx, e event.Event) {
 // claimHostName reserves a host name for c's service, unless another existing service owns it. The
 // controller releases the name once no route uses it.
 func (w *Writer) claimHostName(ctx context.Context, c *change, host string) error {
-	claim, version, found, err := records.Get[service.HostClaim](ctx, w.Store, service.KindHostName, host)
+	claim, version, found, err := records.Get[service.HostNameClaim](ctx, w.Store, service.KindHostName, host)
 	switch {
 	case err != nil:
 		return err
 	case !found:
-	case claim.Service != c.next.Service:
+	case claim.Service != c.newState.Service:
 		if err := w.checkOwnerDeleted(ctx, claim.Service, host, &c.Tx); err != nil {
 			return err
 		}
-	case c.old != nil && !c.old.Deleted && slices.Contains(c.old.HostNames, host):
-		c.Check(service.KindHostName, host, version)
+	case c.oldState != nil && !c.oldState.Deleted && slices.Contains(c.oldState.HostNames, host):
+		c.RequireVersion(service.KindHostName, host, version)
 		return nil
 	}
-	c.Put(service.KindHostName, host, version, service.HostClaim{Service: c.next.Service})
+	c.Put(service.KindHostName, host, version, service.HostNameClaim{Service: c.newState.Service})
 	return nil
 }
 
@@ -118,10 +118,10 @@ func conflictError(name string, current store.Document) error {
 	if err := json.Unmarshal(current.Body, &d); err != nil {
 		return errcode.New(errcode.Conflict, hint, "service %s was modified by another request; this change was not applied", name)
 	}
-	return generationConflict(d, hint)
+	return generationConflictError(d, hint)
 }
 
-func generationConflict(d service.Desired, hint string) error {
+func generationConflictError(d service.Desired, hint string) error {
 	return errcode.New(errcode.Conflict, hint, "service %[2]s is now at generation %[1]d, written by %[3]s; this change was not applied", d.Generation, d.Service, cmp.Or(d.By, "unknown"))
 }
 
@@ -133,7 +133,7 @@ func (w *Writer) checkOwnerDeleted(ctx context.Context, owner, host string, tx *
 	case err != nil:
 		return err
 	case !exists:
-		tx.Check(service.KindDesired, owner, 0)
+		tx.RequireVersion(service.KindDesired, owner, 0)
 		return nil
 	case d.Deleted || !slices.Contains(d.HostNames, host):
 		return errcode.New(errcode.Unavailable, "retry in a few seconds", "host name %s is still being released by service %s", host, owner)
@@ -141,11 +141,11 @@ func (w *Writer) checkOwnerDeleted(ctx context.Context, owner, host string, tx *
 	return errcode.New(errcode.Invalid, "choose another host name, or remove it from service "+owner+" first", "host name %s is already used by service %s", host, owner)
 }
 
-// retry repeats a read and its conditional write while the store reports a conflict.
-func retry(once func() error) error {
+// retryOnConflict calls attempt, up to maxAttempts times, while it returns a store conflict.
+func retryOnConflict(attempt func() error) error {
 	var err error
 	for range maxAttempts {
-		if err = once(); store.AsConflict(err) == nil {
+		if err = attempt(); store.AsConflict(err) == nil {
 			return err
 		}
 	}

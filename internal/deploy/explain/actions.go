@@ -9,16 +9,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// retireAfter is how long a gateway must be unreachable before retiring it is suggested.
-const retireAfter = time.Minute
+// suggestRetireAfter is how long a gateway must be unreachable before retiring it is suggested.
+const suggestRetireAfter = time.Minute
 
 // actions returns the suggested next steps for the operator.
 func (e *explainer) actions() (out alert.List) {
-	name, d := e.s.Service, e.s.Desired.Value
-	out = e.orphans()
-	if e.Leading {
-		for _, rev := range e.s.Serving() {
-			out = append(out, rev.Value.SpreadWarnings(e.w)...)
+	name, d := e.stored.Service, e.stored.Desired.Value
+	out = e.orphanedRouteAlerts()
+	if e.IsLeader {
+		for _, rev := range e.stored.ActiveRevisions() {
+			out = append(out, rev.Value.SpreadWarnings(e.cluster)...)
 		}
 	}
 	r, busy := e.currentSaga()
@@ -30,31 +30,32 @@ func (e *explainer) actions() (out alert.List) {
 	case busy && r.State == saga.Waiting:
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}
-	if release, failed := e.s.FailedRelease(); failed {
+	if release, failed := e.stored.FailedRelease(); failed {
 		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
 	}
 	if busy && r.FailedStep == "ready" {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
 	}
-	for _, g := range e.w.Gateways {
+	for _, g := range e.cluster.Gateways {
 		hasCredits := slices.ContainsFunc(e.strandedCredits, func(m service.StrandedCredits) bool { return m.Gateway == g.Name && !m.Reachable })
-		if g.Stale() && (hasCredits || g.SinceLastSeen >= retireAfter) {
+		if g.Stale() && (hasCredits || g.SinceLastSeen >= suggestRetireAfter) {
 			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
 		}
 	}
-	if d.Pinned() != "" && !d.Deleted {
+	if d.PinnedTrafficText() != "" && !d.Deleted {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
-			"To unpin: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
+			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
 	return out
 }
 
-// orphans lists the gateways that serve the service although the store has no route for it.
-func (e *explainer) orphans() (out alert.List) {
-	for _, g := range e.w.Gateways {
-		if g.HasOrphanedRoute(e.s.Service) && !e.s.Routes.Value.Withheld {
+// orphanedRouteAlerts warns about each gateway that serves the service although the store has no
+// route for it.
+func (e *explainer) orphanedRouteAlerts() (out alert.List) {
+	for _, g := range e.cluster.Gateways {
+		if g.HasOrphanedRoute(e.stored.Service) && !e.stored.Routes.Value.Withheld {
 			out.Add("OrphanedService", "The store has no route for {service}, but gateway {gateway} serves it. "+
-				"Deploy it again, or run `fairlead delete {service}`.", e.s.Service, g.Name)
+				"Deploy it again, or run `fairlead delete {service}`.", e.stored.Service, g.Name)
 		}
 	}
 	return out

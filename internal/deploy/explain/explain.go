@@ -12,16 +12,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// Facts is the stored and live state of a service, from which Explain builds its report.
-type Facts struct {
+// Input is the stored and live state of a service, from which Explain builds its report.
+type Input struct {
 	Snapshot      *service.Snapshot
-	World         *service.World // its functions may be nil
+	Cluster       *service.World // state of hosts and gateways; Explain fills in its timer callbacks
 	Health        service.Health
-	Leading       bool                  // whether hosts and gateways report to this replica
-	Stops         []service.PendingStop // instance stops that are waiting for clients
+	IsLeader      bool                  // whether hosts and gateways report to this replica
+	PendingStops  []service.PendingStop // instance stops that are waiting for clients
 	ServiceAlerts alert.List            // most severe first
-	DeniedClients alert.List
-	Findings      alert.List // health findings and cluster alerts
+	DeniedClients alert.List            // clients that were refused access to the service
+	Findings      alert.List            // health findings and cluster alerts
 	Now           time.Time
 }
 
@@ -39,98 +39,99 @@ type Section struct {
 }
 
 // Explain builds the report that `fairlead explain` shows for a service, without empty sections.
-func Explain(f Facts) Report {
-	e := newExplainer(f)
-	return Report{e.s.Service, e.summary(), slices.DeleteFunc([]Section{
-		{"desired", e.describeDesiredState()},
-		{"rollout", e.describeSagas()},
-		{"applied", e.describeCatalog()},
-		{"routes", append(e.describePublishedRoutes(), e.queue()...)},
-		{"gateways", e.describeGateways()},
-		{"processes", e.describeProcesses()},
-		{"differences", append(e.differences(), e.next())},
-		{"revisions", e.describeRevisions()},
+func Explain(input Input) Report {
+	e := newExplainer(input)
+	return Report{e.stored.Service, e.summary(), slices.DeleteFunc([]Section{
+		{"desired", e.desiredStateLines()},
+		{"rollout", e.sagaLines()},
+		{"applied", e.catalogLines()},
+		{"routes", append(e.publishedRouteLines(), e.requestQueueLines()...)},
+		{"gateways", e.gatewaysSection()},
+		{"processes", e.processesSection()},
+		{"differences", append(e.differences(), e.nextStepLine())},
+		{"revisions", e.revisionLines()},
 		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.Findings)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
-// explainer builds the sections of one service's Report.
+// explainer builds one service's Report. Each line of the report is an [alert.Alert].
 type explainer struct {
-	Facts
-	s               *service.Snapshot
-	w               *service.World
-	work            service.Work              // the controller's next action
+	Input
+	stored          *service.Snapshot
+	cluster         *service.World
+	nextWork        service.Work              // the controller's next action
 	reach           service.Reachability      // revisions that may still receive requests
-	open            []saga.Record             // unfinished sagas
-	strandedCredits []service.StrandedCredits // request capacity held by disconnected gateways
+	openSagas       []saga.Record             // unfinished sagas
+	strandedCredits []service.StrandedCredits // credits held by disconnected gateways
 }
 
-func newExplainer(f Facts) *explainer {
-	w := *f.World
+func newExplainer(input Input) *explainer {
+	w := *input.Cluster
 	// The leader's timers are not available here, so assume that only recorded deadlines expire.
-	w.Due = func(r saga.Record) bool { return !f.Now.Before(r.RetryAt) }
-	w.Parked = func(r saga.Record) string {
+	w.RetryDue = func(r saga.Record) bool { return !input.Now.Before(r.RetryAt) }
+	w.CannotResumeReason = func(r saga.Record) string {
 		if r.State == saga.Parked {
 			return fmt.Sprintf("operation %s cannot continue: %s", r.ID, r.Error)
 		}
 		return ""
 	}
-	w.Unreferenced = func(string) time.Duration { return 0 }
+	w.UnusedDuration = func(string) time.Duration { return 0 }
 	w.WarmExpired = func(string) bool { return false }
-	w.Stray = func(string) time.Duration { return 0 }
-	w.NewExits = func(string, int) int { return 0 }
-	e := &explainer{Facts: f, s: f.Snapshot, w: &w}
-	for _, r := range e.s.Sagas {
+	w.StrayDuration = func(string) time.Duration { return 0 }
+	w.ExitsToRecord = func(string, int) int { return 0 }
+	e := &explainer{Input: input, stored: input.Snapshot, cluster: &w}
+	for _, r := range e.stored.Sagas {
 		if r.Value.Open() {
-			e.open = append(e.open, r.Value)
+			e.openSagas = append(e.openSagas, r.Value)
 		}
 	}
-	revisions := make([]service.Revision, len(e.s.Revisions))
-	for i, r := range e.s.Revisions {
+	revisions := make([]service.Revision, len(e.stored.Revisions))
+	for i, r := range e.stored.Revisions {
 		revisions[i] = r.Value
 	}
-	e.strandedCredits = service.FindStrandedCredits(w.ByService[e.s.Service], revisions, e.w)
-	e.work, e.reach = service.Plan(e.s, e.w), e.s.Reachability(e.w)
-	if cause := e.work.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
+	e.strandedCredits = service.FindStrandedCredits(w.ByService[e.stored.Service], revisions, e.cluster)
+	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Reachability(e.cluster)
+	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
 		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", cause)}
 	}
 	return e
 }
 
-// currentSaga returns the service's unfinished operation, if any, ignoring revision cleanup.
+// currentSaga returns the service's unfinished saga, if any. It ignores sagas that clean up
+// revisions.
 func (e *explainer) currentSaga() (saga.Record, bool) {
-	i := slices.IndexFunc(e.open, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
+	i := slices.IndexFunc(e.openSagas, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
 	if i < 0 {
 		return saga.Record{}, false
 	}
-	return e.open[i], true
+	return e.openSagas[i], true
 }
 
 // summary returns the report's headline, which describes the service's most severe condition.
 func (e *explainer) summary() alert.Alert {
 	r, busy := e.currentSaga()
-	failed, blocked := e.s.FailedRelease()
-	behind := slices.IndexFunc(e.w.Gateways, service.KnownGateway.Stale)
+	failed, blocked := e.stored.FailedRelease()
+	behind := slices.IndexFunc(e.cluster.Gateways, service.KnownGateway.Stale)
 	a := alert.New("InSync", "No rollout in progress.")
 	switch {
 	case len(e.ServiceAlerts) > 0:
 		return e.ServiceAlerts[0]
-	case !e.s.Desired.Exists() && len(e.orphans()) > 0:
-		return e.orphans()[0]
-	case e.s.Desired.Value.Deleted:
+	case !e.stored.Desired.Exists() && len(e.orphanedRouteAlerts()) > 0:
+		return e.orphanedRouteAlerts()[0]
+	case e.stored.Desired.Value.Deleted:
 		return alert.New("Deleting", "The service is being deleted.")
-	case e.s.Routes.Value.Withheld:
+	case e.stored.Routes.Value.Withheld:
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
-	case e.s.Routes.Value.Queueing():
-		return e.queue()[0].And(" {cause}", e.queueCauses()[0].Message)
+	case e.stored.Routes.Value.Queueing():
+		return e.requestQueueLines()[0].Append(" {cause}", e.queueCauses()[0].Message)
 	case busy:
-		a = describeSagaState(r)
+		a = sagaStateLine(r)
 	case blocked:
-		a = describeSagaState(failed)
+		a = sagaStateLine(failed)
 	case behind >= 0:
-		a = unreachableGatewayAlert(e.w.Gateways[behind])
+		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "Out of sync; see the differences.")
 	}
-	return a.And(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.traffic(), e.Health.Healthy, e.Health.Desired())
+	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
 }

@@ -36,10 +36,10 @@ func wantLines(t *testing.T, r Report, title string, wants ...string) {
 }
 
 // inSyncFacts returns the facts of a fully converged service.
-func inSyncFacts() Facts {
+func inSyncFacts() Input {
 	f := deployingFacts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
-	f.Snapshot.Revisions, f.World.ByService = f.Snapshot.Revisions[:1], map[string][]fleet.Instance{}
+	f.Snapshot.Revisions, f.Cluster.ByService = f.Snapshot.Revisions[:1], map[string][]fleet.Instance{}
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
 	return f
 }
@@ -54,12 +54,12 @@ func TestExplain_InSync(t *testing.T) {
 
 func TestExplain_RoutesDifferFromCatalog(t *testing.T) {
 	f := inSyncFacts()
-	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
+	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Current: plan(2)}}
 	wantLines(t, Explain(f), "differences", "RoutesRepairPending", "NextOperation kind=repair-routes")
 
 	f = deployingFacts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
-	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
+	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Current: plan(2)}}
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceExited})
 	r := Explain(f)
 	wantLines(t, r, "differences", "RoutesConflict", "AwaitingOperator")
@@ -72,8 +72,8 @@ func TestExplain_RoutesDifferFromCatalog(t *testing.T) {
 func TestExplain_OrphanedService(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot = &service.Snapshot{Service: "shop"}
-	f.World.Gateways[0].State.Rejected = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
-	f.World.Gateways[0].State.Orphaned = []string{"shop"}
+	f.Cluster.Gateways[0].State.Rejected = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
+	f.Cluster.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
 	if r.Summary.Reason != "OrphanedService" {
 		t.Errorf("summary: %s", r.Summary)
@@ -98,7 +98,7 @@ func TestExplain_PausedPinnedRejectedAndWarm(t *testing.T) {
 	wantLines(t, Explain(f), "desired", "DesiredTraffic traffic=shop-00001=100")
 
 	f = inSyncFacts()
-	f.World.Gateways[0].State.Rejected = map[string]string{"shop": "unknown group"}
+	f.Cluster.Gateways[0].State.Rejected = map[string]string{"shop": "unknown group"}
 	wantLines(t, Explain(f), "gateways", "GatewayRejectedRoute gateway=gw-1")
 	wantLines(t, Explain(f), "actions", "NeedsOperator")
 
@@ -125,9 +125,9 @@ func TestExplain_ParkedSaga(t *testing.T) {
 
 func TestExplain_OnStandby(t *testing.T) {
 	f := inSyncFacts()
-	f.Leading = false
-	for i := range f.World.Gateways {
-		f.World.Gateways[i].State = nil
+	f.IsLeader = false
+	for i := range f.Cluster.Gateways {
+		f.Cluster.Gateways[i].State = nil
 	}
 	wantLines(t, Explain(f), "gateways", "NotLeader", "GatewayLastRoutes")
 	wantLines(t, Explain(f), "processes", "NotLeader")
@@ -135,7 +135,7 @@ func TestExplain_OnStandby(t *testing.T) {
 
 func TestExplain_GatewayRouteDrift(t *testing.T) {
 	f := inSyncFacts()
-	g := f.World.Gateways[0].State
+	g := f.Cluster.Gateways[0].State
 	g.Drifted, g.Drifts = true, 1
 	r := Explain(f)
 	wantLines(t, r, "gateways", "GatewayResynced")

@@ -26,17 +26,17 @@ const incarnation = "01J0STORE"
 var now = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // deployingFacts returns a service with two gateways, one serving revision and one pending revision.
-func deployingFacts() Facts {
+func deployingFacts() Input {
 	s := &service.Snapshot{
 		Service: "shop",
 		Desired: service.Doc[service.Desired]{Version: 20, Value: service.Desired{
 			Service: "shop", Generation: 2, Template: template("two"), Instances: 1, By: "ann@laptop", At: now.Add(-time.Minute),
 		}},
 		Catalog: service.Doc[service.Catalog]{Version: 12, Value: service.Catalog{
-			Service: "shop", ObservedGeneration: 1, LastRevision: 2, Latest: "shop-00001", Hosts: []string{"shop.localhost"},
+			Service: "shop", ObservedGeneration: 1, LastRevision: 2, Latest: "shop-00001", HostNames: []string{"shop.localhost"},
 			Traffic: []service.TrafficShare{{Revision: "shop-00001", Percent: 100, Group: "shop-00001"}},
 		}},
-		Routes: service.Doc[service.Routes]{Version: 11, Value: service.Routes{Service: "shop", Plan: plan(1), Reason: "deploy of shop-00001"}},
+		Routes: service.Doc[service.Routes]{Version: 11, Value: service.Routes{Service: "shop", Current: plan(1), Reason: "deploy of shop-00001"}},
 		Revisions: []service.Doc[service.Revision]{
 			{Version: 12, Value: revision(1, service.RevisionServing)}, {Version: 21, Value: revision(2, service.RevisionPending)},
 		},
@@ -48,7 +48,7 @@ func deployingFacts() Facts {
 		ByService:   map[string][]fleet.Instance{},
 		Incarnation: incarnation, Sequence: 40,
 	}
-	f := Facts{Snapshot: s, World: w, Leading: true, Now: now}
+	f := Input{Snapshot: s, Cluster: w, IsLeader: true, Now: now}
 	f.setGateway("gw-1", 30, time.Second)
 	f.setGateway("gw-2", 30, time.Second)
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
@@ -82,29 +82,29 @@ func version(counter uint64) view.Version {
 }
 
 // setGateway adds or replaces a gateway that has applied and persisted the given table.
-func (f *Facts) setGateway(name string, table uint64, sinceLastSeen time.Duration) {
+func (f *Input) setGateway(name string, table uint64, sinceLastSeen time.Duration) {
 	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serving: version(table), Persisted: version(table)}, SinceLastSeen: sinceLastSeen}
 	g.State = &routing.GatewayState{Name: name, Connected: sinceLastSeen < fleet.UnreachableAfter, SinceLastSeen: sinceLastSeen, Serving: g.Serving, Persisted: g.Persisted}
-	for i := range f.World.Gateways {
-		if f.World.Gateways[i].Name == name {
-			f.World.Gateways[i] = g
+	for i := range f.Cluster.Gateways {
+		if f.Cluster.Gateways[i].Name == name {
+			f.Cluster.Gateways[i] = g
 			return
 		}
 	}
-	f.World.Gateways = append(f.World.Gateways, g)
+	f.Cluster.Gateways = append(f.Cluster.Gateways, g)
 }
 
 // addInstance puts an instance in the only slot of revision n.
-func (f *Facts) addInstance(n int32, i fleet.Instance) {
+func (f *Input) addInstance(n int32, i fleet.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
 	i.Slot = fleet.SlotID(i.Revision, 0)
-	f.World.Instances[i.Slot] = []fleet.Instance{i}
-	f.World.ByService["shop"] = append(f.World.ByService["shop"], i)
+	f.Cluster.Instances[i.Slot] = []fleet.Instance{i}
+	f.Cluster.ByService["shop"] = append(f.Cluster.ByService["shop"], i)
 }
 
 // setDeploy records a deploy of the second revision. Step at has the given state, and earlier steps
 // are done.
-func (f *Facts) setDeploy(r saga.Record, at, state string) {
+func (f *Input) setDeploy(r saga.Record, at, state string) {
 	r.ID, r.Kind, r.Owner, r.Subject, r.Generation, r.Started = "shop.deploy.shop-00002.01J1", service.WorkDeploy, "shop", "shop-00002", 2, now.Add(-50*time.Second)
 	texts := map[string]string{
 		"queue": "group shop-00002", "install": "on 1 host", "instances": "1 instance on 1 host", "ready": "1 instance live for 3s",
@@ -159,7 +159,7 @@ func checkGolden(t *testing.T, name string, r Report) {
 func TestExplain_FinalizeFailedAfterPublication(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
-		Service: "shop", Plan: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedPlan{{Sequence: 11, Plan: plan(1)}},
+		Service: "shop", Current: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedRoute{{Sequence: 11, Route: plan(1)}},
 	}}
 	f.setDeploy(saga.Record{
 		State: saga.Compensating, Attempt: 1, FailedStep: "finalize", Error: "the store timed out after 5s", RetryAt: now.Add(20 * time.Second), Backoff: 30 * time.Second,
@@ -169,9 +169,9 @@ func TestExplain_FinalizeFailedAfterPublication(t *testing.T) {
 
 	// Later the earlier plan is published again and acknowledged.
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 44, Value: service.Routes{
-		Service: "shop", Plan: plan(1), Reason: "undo of the deploy of shop-00002",
+		Service: "shop", Current: plan(1), Reason: "undo of the deploy of shop-00002",
 	}}
-	f.World.Sequence = 44
+	f.Cluster.Sequence = 44
 	f.setGateway("gw-1", 44, 0)
 	f.setGateway("gw-2", 44, 0)
 	f.setDeploy(saga.Record{
@@ -184,13 +184,13 @@ func TestExplain_FinalizeFailedAfterPublication(t *testing.T) {
 func TestExplain_GatewayPartitionedDuringDeploy(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
-		Service: "shop", Plan: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedPlan{{Sequence: 11, Plan: plan(1)}},
+		Service: "shop", Current: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedRoute{{Sequence: 11, Route: plan(1)}},
 	}}
 	f.setGateway("gw-2", 25, 130*time.Second)
 	f.Snapshot.Catalog.Value = service.Catalog{
-		Service: "shop", ObservedGeneration: 2, LastRevision: 2, Latest: "shop-00002", Hosts: []string{"shop.localhost"},
-		Traffic: []service.TrafficShare{{Revision: "shop-00002", Percent: 100, Group: "shop-00002"}},
-		Earlier: []service.PastPrimary{{Revision: "shop-00001", Ended: now.Add(-2 * time.Minute)}},
+		Service: "shop", ObservedGeneration: 2, LastRevision: 2, Latest: "shop-00002", HostNames: []string{"shop.localhost"},
+		Traffic:       []service.TrafficShare{{Revision: "shop-00002", Percent: 100, Group: "shop-00002"}},
+		PastPrimaries: []service.PastPrimary{{Revision: "shop-00001", Ended: now.Add(-2 * time.Minute)}},
 	}
 	f.Snapshot.Revisions[1].Value.State = service.RevisionServing
 	f.setDeploy(saga.Record{State: saga.Done, Attempt: 1, Ended: now.Add(-2 * time.Minute)}, "", "")
@@ -201,7 +201,7 @@ func TestExplain_GatewayPartitionedDuringDeploy(t *testing.T) {
 // attempt.
 func TestExplain_RevisionNeverReady(t *testing.T) {
 	f := deployingFacts()
-	f.World.ByService = map[string][]fleet.Instance{}
+	f.Cluster.ByService = map[string][]fleet.Instance{}
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
 	f.addInstance(2, fleet.Instance{ID: "i9", State: fleet.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
 	f.setDeploy(saga.Record{
@@ -216,35 +216,35 @@ func TestExplain_RevisionNeverReady(t *testing.T) {
 func TestExplain_ExclusiveHandover(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
-		Service: "shop", Plan: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
+		Service: "shop", Current: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
-	f.World.Instances, f.World.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	f.Cluster.Instances, f.Cluster.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
 	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceDraining, Pid: 4711})
-	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
-	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
+	f.Cluster.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
+	f.Cluster.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.setDeploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
 		"published": "100% to shop-00002 with requests queued", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
 	}}, "instances", "running")
 	checkGolden(t, "exclusive-handover", Explain(f))
 
-	h := f.World.Hosts["h1"]
+	h := f.Cluster.Hosts["h1"]
 	h.SinceLastSeen = 20 * time.Second
-	f.World.Hosts["h1"] = h
+	f.Cluster.Hosts["h1"] = h
 	f.setGateway("gw-2", 25, 130*time.Second)
 	r := Explain(f)
 	wantLines(t, r, "routes", "RequestsQueued requests=10", "AwaitingExit slot=shop-00001.0 host=h1 last_seen=20s")
 	if !strings.Contains(r.Summary.Details["cause"], "shop-00001.0") {
 		t.Errorf("the summary is %q", r.Summary)
 	}
-	f.World.Retired = func(string) bool { return true }
+	f.Cluster.Retired = func(string) bool { return true }
 	h.Connected = false
-	f.World.Hosts["h1"] = h
+	f.Cluster.Hosts["h1"] = h
 	wantLines(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
 
 	f = deployingFacts()
-	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.WithQueueing(plan(2)), At: now}}
-	f.World.Instances, f.World.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Current: service.WithQueueing(plan(2)), At: now}}
+	f.Cluster.Instances, f.Cluster.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
 	f.addInstance(2, fleet.Instance{ID: "i2", State: fleet.InstanceStarting, Pid: 4712})
 	wantLines(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // the slot moves to another host
@@ -253,9 +253,9 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 
 func TestExplain_UnreachableHost(t *testing.T) {
 	f := inSyncFacts()
-	h := f.World.Hosts["h1"]
+	h := f.Cluster.Hosts["h1"]
 	h.Connected, h.SinceLastSeen = false, 16*time.Second
-	f.World.Hosts["h1"] = h
+	f.Cluster.Hosts["h1"] = h
 	r := Explain(f)
 	wantLines(t, r, "differences", "HostUnreachable host=h1 instances=1 last_seen=16s")
 	if r.Summary.Reason != "OutOfSync" {
@@ -266,7 +266,7 @@ func TestExplain_UnreachableHost(t *testing.T) {
 func TestExplain_UnavailableCredits(t *testing.T) {
 	f := inSyncFacts()
 	f.setGateway("gw-2", 30, 12*time.Second)
-	f.World.ByService["shop"][0].UnavailableCredits = map[string]int{"gw-2": 33}
+	f.Cluster.ByService["shop"][0].UnavailableCredits = map[string]int{"gw-2": 33}
 	r := Explain(f)
 	wantLines(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
 	wantLines(t, r, "actions", "RetireGateway gateway=gw-2")

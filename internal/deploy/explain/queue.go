@@ -11,42 +11,42 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// queue describes the requests that gateways are holding back for the service, and why.
-func (e *explainer) queue() (out alert.List) {
-	if !e.s.Routes.Value.Queueing() {
+// requestQueueLines reports how many of the service's requests gateways have queued, and why.
+func (e *explainer) requestQueueLines() (out alert.List) {
+	if !e.stored.Routes.Value.Queueing() {
 		return nil
 	}
 	total, counts := 0, []string{}
-	for _, g := range e.w.Gateways {
+	for _, g := range e.cluster.Gateways {
 		count := "unknown"
 		if g.Reachable() {
-			total += g.State.Waiting[e.s.Service]
-			count = strconv.Itoa(g.State.Waiting[e.s.Service])
+			total += g.State.Waiting[e.stored.Service]
+			count = strconv.Itoa(g.State.Waiting[e.stored.Service])
 		}
 		counts = append(counts, g.Name+"="+count)
 	}
-	out.Add("RequestsQueued", "Requests queued since {since}: {requests} ({gateways}).", e.s.Routes.Value.At, total, counts)
+	out.Add("RequestsQueued", "Requests queued since {since}: {requests} ({gateways}).", e.stored.Routes.Value.At, total, counts)
 	return append(out, e.queueCauses()...)
 }
 
 // queueCauses lists what must happen before gateways release the service's queued requests.
 func (e *explainer) queueCauses() (out alert.List) {
-	to := service.Primary(e.s.Catalog.Value.Traffic)
-	if splits := e.s.Routes.Value.Plan.Splits; len(splits) > 0 {
+	to := service.Primary(e.stored.Catalog.Value.Traffic)
+	if splits := e.stored.Routes.Value.Current.Splits; len(splits) > 0 {
 		to = slices.MaxFunc(splits, func(a, b routetable.Split) int { return a.Percent - b.Percent }).Revision
 	}
-	r := e.s.Revision(to).Value
+	r := e.stored.Revision(to).Value
 	op, _ := e.currentSaga()
 	deadline, err := time.Parse(time.RFC3339, op.Effects[service.EffectQueueUntil])
-	for _, p := range append(e.s.OtherProcesses(to, e.w), e.movedProcesses(r)...) {
+	for _, p := range append(e.stored.OtherProcesses(to, e.cluster), e.displacedProcesses(r)...) {
 		a := alert.New("AwaitingExit", "Waiting for instance {slot} ({state}) on host {host} to exit.", p.Slot, p.State, p.Host)
-		switch h := e.w.Hosts[p.Host]; {
-		case e.w.Revoked[p.Host]:
-			a = a.And(" " + service.RevokedHostAdvice("{host}"))
+		switch h := e.cluster.Hosts[p.Host]; {
+		case e.cluster.Revoked[p.Host]:
+			a = a.Append(" " + service.RevokedHostAdvice("{host}"))
 		case !h.Reachable():
-			a = withLastSeen(a, h.SinceLastSeen).And(" If the host will not return, run `fairlead hosts retire {host}`.")
+			a = withLastSeen(a, h.SinceLastSeen).Append(" If the host will not return, run `fairlead hosts retire {host}`.")
 		case err == nil && !deadline.Before(e.Now):
-			a = a.And(" Otherwise the handover rolls back at {deadline}.", deadline)
+			a = a.Append(" Otherwise the handover rolls back at {deadline}.", deadline)
 		}
 		out = append(out, a)
 	}
@@ -54,8 +54,8 @@ func (e *explainer) queueCauses() (out alert.List) {
 		return out
 	}
 	for _, slot := range r.Slots {
-		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
-		if h := e.w.Hosts[slot.Host]; !h.Reachable() {
+		live := slices.ContainsFunc(r.Processes(slot.ID, e.cluster), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+		if h := e.cluster.Hosts[slot.Host]; !h.Reachable() {
 			out = append(out, withLastSeen(alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
 		} else if !live {
 			out.Add("AwaitingStart", "Waiting for instance {slot} on host {host} to start.", slot.ID, slot.Host)
@@ -67,12 +67,12 @@ func (e *explainer) queueCauses() (out alert.List) {
 	return out
 }
 
-// movedProcesses returns r's processes that still run although they were moved or removed.
-func (e *explainer) movedProcesses(r service.Revision) []service.Process {
+// displacedProcesses returns r's processes that still run after their slot was moved or removed.
+func (e *explainer) displacedProcesses(r service.Revision) []service.Process {
 	var out []service.Process
-	for _, i := range e.w.ByService[e.s.Service] {
+	for _, i := range e.cluster.ByService[e.stored.Service] {
 		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		if r.Owns(i) && i.State != fleet.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
+		if r.Owns(i) && i.State != fleet.InstanceExited && !e.cluster.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
 			out = append(out, service.Process{Instance: i, RevisionLabel: r.Name})
 		}
 	}

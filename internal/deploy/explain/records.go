@@ -11,11 +11,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-func (e *explainer) describeDesiredState() (out alert.List) {
-	if !e.s.Desired.Exists() {
-		return e.describeCorruptRecords(service.KindDesired)
+func (e *explainer) desiredStateLines() (out alert.List) {
+	if !e.stored.Desired.Exists() {
+		return e.corruptRecordAlerts(service.KindDesired)
 	}
-	d := e.s.Desired.Value
+	d := e.stored.Desired.Value
 	by := cmp.Or(d.By, "unknown")
 	if d.Deleted {
 		out.Add("Deleting", "Generation {generation}: deleted by {by} at {at}.", d.Generation, by, d.At)
@@ -23,13 +23,13 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
-	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTrafficSplit(d.Traffic))
-	if now := e.s.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
+	out.Add("DesiredTraffic", "Percent of traffic by revision: {traffic}.", formatTrafficSplit(d.Traffic))
+	if now := e.stored.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
 			now.Instances, formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
-	if d.Aborted > 0 {
-		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.Aborted)
+	if d.AbortedGeneration > 0 {
+		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.AbortedGeneration)
 	}
 	if d.Template.Handover != "" {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
@@ -37,8 +37,8 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	return out
 }
 
-func (e *explainer) describeCorruptRecords(kind string) (out alert.List) {
-	for _, b := range e.s.Corrupt {
+func (e *explainer) corruptRecordAlerts(kind string) (out alert.List) {
+	for _, b := range e.stored.Corrupt {
 		if b.Kind == kind {
 			out.Add("UnreadableRecord", "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
 		}
@@ -46,9 +46,9 @@ func (e *explainer) describeCorruptRecords(kind string) (out alert.List) {
 	return out
 }
 
-func formatTrafficSplit(all []service.Target) string {
+func formatTrafficSplit(targets []service.Target) string {
 	var parts []string
-	for _, t := range all {
+	for _, t := range targets {
 		text := fmt.Sprintf("%s=%d", cmp.Or(t.Revision, service.LatestRevision), t.Percent)
 		if t.Tag != "" {
 			text += " (tag " + t.Tag + ")"
@@ -58,49 +58,49 @@ func formatTrafficSplit(all []service.Target) string {
 	return cmp.Or(strings.Join(parts, ", "), service.LatestRevision+"=100")
 }
 
-// traffic formats the service's last successfully applied traffic split.
-func (e *explainer) traffic() string {
-	var all []service.Target
-	for _, p := range e.s.Catalog.Value.Traffic {
-		all = append(all, service.Target{Revision: p.Revision, Percent: p.Percent, Tag: p.Tag})
+// formatAppliedTraffic formats the traffic split of the service's last successful rollout.
+func (e *explainer) formatAppliedTraffic() string {
+	var targets []service.Target
+	for _, p := range e.stored.Catalog.Value.Traffic {
+		targets = append(targets, service.Target{Revision: p.Revision, Percent: p.Percent, Tag: p.Tag})
 	}
-	if len(all) == 0 {
+	if len(targets) == 0 {
 		return "none"
 	}
-	return formatTrafficSplit(all)
+	return formatTrafficSplit(targets)
 }
 
-// describeSagas describes the service's unfinished operations and any failed one that awaits an
-// operator. If there are none, it describes the operation that ended last.
-func (e *explainer) describeSagas() (out alert.List) {
-	if r, failed := e.s.FailedRelease(); failed {
-		out = describeSagaSteps(r)
+// sagaLines returns the report's "rollout" section: unfinished sagas, a failed release and pending
+// instance stops. If no saga is unfinished or failed, it shows the one that ended last.
+func (e *explainer) sagaLines() (out alert.List) {
+	if r, failed := e.stored.FailedRelease(); failed {
+		out = sagaStepLines(r)
 	}
-	for _, r := range e.open {
-		out = append(out, describeSagaSteps(r)...)
+	for _, r := range e.openSagas {
+		out = append(out, sagaStepLines(r)...)
 	}
-	out = append(out, e.describeCorruptRecords(service.KindSaga)...)
+	out = append(out, e.corruptRecordAlerts(service.KindSaga)...)
 	var last saga.Record
-	for _, r := range e.s.Sagas {
+	for _, r := range e.stored.Sagas {
 		if r.Value.Kind != service.WorkCollect && r.Value.Ended.After(last.Ended) {
 			last = r.Value
 		}
 	}
 	if len(out) == 0 && last.ID != "" {
-		out = append(out, describeSagaState(last).AndIf(last.Error != "", " Error: {error}.", last.Error))
+		out = append(out, sagaStateLine(last).AppendIf(last.Error != "", " Error: {error}.", last.Error))
 	}
-	for _, s := range e.Stops {
+	for _, s := range e.PendingStops {
 		out.Add("StopPending", "Stopping {instances} ({cause}) waits for {clients}, until {until} at the latest.",
 			s.Instances, s.Reason, s.Callers.Text(), s.Until)
 	}
 	return out
 }
 
-func describeSagaSteps(r saga.Record) (out alert.List) {
-	out = append(out, describeSagaState(r).AndIf(r.Error != "", " Error: {error}.", r.Error))
+func sagaStepLines(r saga.Record) (out alert.List) {
+	out = append(out, sagaStateLine(r).AppendIf(r.Error != "", " Error: {error}.", r.Error))
 	for _, s := range r.Steps {
 		if s.State != "" {
-			out = append(out, alert.New("Step", "Step {step} {state}", s.Name, s.State).AndIf(s.Text != "", ": {result}", s.Text))
+			out = append(out, alert.New("Step", "Step {step} {state}", s.Name, s.State).AppendIf(s.Text != "", ": {result}", s.Text))
 		}
 	}
 	if p := r.Effects["published"]; p != "" {
@@ -112,10 +112,10 @@ func describeSagaSteps(r saga.Record) (out alert.List) {
 	return out
 }
 
-func describeSagaState(r saga.Record) alert.Alert {
+func sagaStateLine(r saga.Record) alert.Alert {
 	state := func(reason alert.Reason, template string, values ...any) alert.Alert {
-		return alert.New(reason, "The {kind} operation", r.Kind).AndIf(r.Subject != "", " for {revision}", r.Subject).
-			And(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).And(template, values...)
+		return alert.New(reason, "The {kind} operation", r.Kind).AppendIf(r.Subject != "", " for {revision}", r.Subject).
+			Append(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).Append(template, values...)
 	}
 	switch {
 	case r.PauseReason != "":
@@ -134,29 +134,73 @@ func describeSagaState(r saga.Record) alert.Alert {
 	return state("OperationRunning", "is at step {step}.", cmp.Or(r.CurrentStep(), "end"))
 }
 
-// describeCatalog describes the service's last successfully applied state.
-func (e *explainer) describeCatalog() (out alert.List) {
-	if !e.s.Catalog.Exists() {
-		return e.describeCorruptRecords(service.KindCatalog)
+// catalogLines returns the report lines for the catalog: the generation and traffic in effect.
+func (e *explainer) catalogLines() (out alert.List) {
+	if !e.stored.Catalog.Exists() {
+		return e.corruptRecordAlerts(service.KindCatalog)
 	}
-	c := e.s.Catalog.Value
+	c := e.stored.Catalog.Value
 	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Last successful revision: {latest}.",
-		c.ObservedGeneration, e.traffic(), cmp.Or(c.Latest, "none"))
+		c.ObservedGeneration, e.formatAppliedTraffic(), cmp.Or(c.Latest, "none"))
 	if c.ObservedGeneration == 0 {
 		out[0].Message = "No rollout has completed yet."
 	}
 	return out
 }
 
-func (e *explainer) describePublishedRoutes() (out alert.List) {
-	r := e.s.Routes
+func (e *explainer) publishedRouteLines() (out alert.List) {
+	r := e.stored.Routes
 	if !r.Exists() {
-		return e.describeCorruptRecords(service.KindRoutes)
+		return e.corruptRecordAlerts(service.KindRoutes)
 	}
-	out = append(out, alert.New("RoutesPublished", "Published in route version {table}: {routes}", r.Version, service.PlanText(r.Value.Plan)).
-		AndIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))
+	out = append(out, alert.New("RoutesPublished", "Published in route version {table}: {routes}", r.Version, service.RouteText(r.Value.Current)).
+		AppendIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))
 	for _, p := range r.Value.Earlier {
-		out.Add("PreviousRoutes", "Previously, from route version {table}: {routes}", p.Sequence, service.PlanText(p.Plan))
+		out.Add("PreviousRoutes", "Previously, from route version {table}: {routes}", p.Sequence, service.RouteText(p.Route))
+	}
+	return out
+}
+
+// revisionLines returns the report's "revisions" section.
+func (e *explainer) revisionLines() (out alert.List) {
+	for _, doc := range e.stored.Revisions {
+		out = append(out, e.retentionLines(doc.Value)...)
+	}
+	return out
+}
+
+// retentionLines explains why the revision has not been cleaned up, and when it will be.
+func (e *explainer) retentionLines(r service.Revision) (out alert.List) {
+	add := func(reason alert.Reason, template string, values ...any) {
+		out = append(out, alert.New(reason, "{revision} ({state}) ", r.Name, r.State).Append(template, values...))
+	}
+	switch c := e.stored.Catalog.Value; {
+	case c.Serves(r.Name):
+		add("HasTraffic", "receives traffic. If traffic moves elsewhere, its instances run for at least {grace} more.", service.CollectAfter)
+	case c.Referenced(r.Name):
+		add("Referenced", "is retained while it is tagged or the latest revision.")
+	case c.Warm == r.Name:
+		add("Warm", "is kept warm for a fast rollback until {until}.", c.WarmUntil)
+	case e.stored.RetentionReason(r) != "":
+		add("InRollout", "is retained because {cause}.", e.stored.RetentionReason(r))
+	}
+	published := service.RoutesTo(e.stored.Routes.Value.Current, r.Name)
+	if cause, reached := e.reach.MayRouteToRevision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
+		add("Routable", "is retained until all gateways have applied and saved routes without it: {cause}.", cause)
+	}
+	if p := e.reach.StaleCallers(r.Name); !p.Empty() && !published {
+		add("InClientViews", "may still be used by {clients}.", p.Text())
+		out[len(out)-1] = out[len(out)-1].AppendIf(p.RemainingWait > 0, " The wait ends within {timeout}.", p.RemainingWait)
+	}
+	switch {
+	case len(out) > 0:
+	case r.State == service.RevisionRetired && len(r.Slots)+len(r.Leaving) == 0:
+		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.MaxRetiredRevisions)
+	default:
+		add("Unreferenced", "will be retired once it has been unused for {grace}.", service.CollectAfter)
+	}
+	if r.State == service.RevisionFailed && r.Reason != "" {
+		add("RevisionFailed", "error: {error}.", r.Reason)
 	}
 	return out
 }

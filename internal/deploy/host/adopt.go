@@ -12,31 +12,31 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
-// adopt takes over the instances that a previous host process left running, records those that have
-// exited, and stops those no longer assigned. corruptSlots names the slots with corrupt records,
-// which are rebuilt from instance records or from the running processes.
-func (sv *supervisor) adopt(corruptSlots map[string]bool) error {
+// adoptInstances takes over the instances that a previous host process left running. It records those
+// that have exited, and stops those no longer assigned. It first rebuilds the records of the slots in
+// corruptSlots.
+func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 	records, _, err := statedir.ReadAll[instanceRecord](sv.dir, dirInstances)
 	if err != nil {
 		return err
 	}
-	leaders, err := findMainProcesses(sv.launcher.marker)
+	mainProcs, err := findMainProcesses(sv.launcher.hostID)
 	if err != nil {
 		return err
 	}
 	sv.mu.Lock()
 	rc := recovery{
-		log: sv.log, dir: sv.dir, boot: sv.boot, userDir: sv.cfg.UserDir, records: records, leaders: leaders,
+		log: sv.log, dir: sv.dir, bootID: sv.bootID, userDir: sv.cfg.UserDir, records: records, mainProcs: mainProcs,
 		slots: sv.slots, corruptSlots: corruptSlots, adoptLocked: sv.adoptLocked,
 	}
 	rc.rebuildSlotsLocked()
 	var lost []*instance
 	for id, r := range records {
-		if _, runs := leaders[id]; r.Pid == 0 && runs {
+		if _, runs := mainProcs[id]; r.Pid == 0 && runs {
 			continue // the host crashed before recording the PID; adopted below
 		}
-		if in, running := sv.adoptLocked(r); !running {
-			lost = append(lost, in)
+		if inst, running := sv.adoptLocked(r); !running {
+			lost = append(lost, inst)
 		}
 	}
 	rebuilt, gone := rc.adoptUnrecordedLocked()
@@ -58,11 +58,11 @@ func (sv *supervisor) adopt(corruptSlots map[string]bool) error {
 	adopted := maps.Clone(sv.instances)
 	sv.mu.Unlock()
 	rc.saveRebuilt(rebuilt)
-	if err := killOrphans(sv.launcher.marker, adopted, sv.log); err != nil {
+	if err := killOrphans(sv.launcher.hostID, adopted, sv.log); err != nil {
 		return err
 	}
-	for _, in := range lost {
-		sv.removeInstanceFiles(in)
+	for _, inst := range lost {
+		sv.removeInstanceFiles(inst)
 	}
 	if err := sv.launcher.removeOrphanedFiles(known); err != nil {
 		return err
@@ -70,36 +70,36 @@ func (sv *supervisor) adopt(corruptSlots map[string]bool) error {
 	return sv.ports.ReleaseUnknown(known)
 }
 
-// adoptLocked takes over a recorded process. If no process matches the record's boot ID, PID and
-// start time, it records the exit and returns running == false.
-func (sv *supervisor) adoptLocked(r instanceRecord) (in *instance, running bool) {
-	in = sv.launcher.newInstance(r)
-	in.adopted = true
-	in.wasLive, in.lastListening = r.Offered, time.Now()
-	if s := sv.slots[in.slot()]; r.Boot == sv.boot && r.Pid != 0 && s != nil {
+// adoptLocked resumes supervising the process that r describes. If that process is gone, it records
+// the exit instead.
+func (sv *supervisor) adoptLocked(r instanceRecord) (inst *instance, running bool) {
+	inst = sv.launcher.newInstance(r)
+	inst.adopted = true
+	inst.wasLive, inst.lastListening = r.Offered, time.Now()
+	if s := sv.slots[inst.slotID()]; r.Boot == sv.bootID && r.Pid != 0 && s != nil {
 		if proc, err := process.Adopt(r.ID, r.Pid, r.Start); err == nil {
-			in.proc = proc
-			sv.renewTokenLocked(in, s.rec.Assignment)
-			sv.instances[r.ID] = in
-			s.instances = append(s.instances, in)
-			sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", in.slot(), "pid", r.Pid)
-			sv.monitor(in)
-			return in, true
+			inst.proc = proc
+			sv.renewTokenLocked(inst, s.rec.Assignment)
+			sv.instances[r.ID] = inst
+			s.instances = append(s.instances, inst)
+			sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", inst.slotID(), "pid", r.Pid)
+			sv.startMonitoring(inst)
+			return inst, true
 		}
 		if s.rec.Stop == nil && r.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration && sameRevisionUID(r.Assignment, s.rec.Assignment) {
 			s.rec.Restarts = max(s.rec.Restarts, r.Restarts+1)
 		}
 	}
-	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", in.slot())
-	sv.credits.Exited(r.ID, r.Port, r.Offered)
-	return in, false
+	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", inst.slotID())
+	sv.credits.RecordExit(r.ID, r.Port, r.Offered)
+	return inst, false
 }
 
-// killOrphans kills processes that carry this host's ID (marker) but belong to no adopted instance.
-func killOrphans(marker string, adopted map[string]*instance, log *slog.Logger) error {
+// killOrphans kills processes that have hostID in their environment but no adopted instance.
+func killOrphans(hostID string, adopted map[string]*instance, log *slog.Logger) error {
 	all, err := process.Discover()
 	for _, p := range all {
-		if id := p.Env[process.EnvInstance]; p.Env[process.EnvHost] == marker && adopted[id] == nil {
+		if id := p.Env[process.EnvInstance]; p.Env[process.EnvHost] == hostID && adopted[id] == nil {
 			log.Warn("killing a process that outlived its instance", "pid", p.PID, "program", p.Name, "instance", id)
 			err = errors.Join(err, p.Kill(time.Now()))
 		}

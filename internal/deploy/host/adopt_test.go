@@ -52,12 +52,12 @@ func TestAdopt_IgnoresReusedPID(t *testing.T) {
 			}
 
 			r := startHostIn(t, dir, nil)
-			r.await(t, "replacement instance", func(in *pb.InstanceReport) bool {
-				return in.GetState() == "live" && in.GetSlot() == old.GetSlot() && in.GetPid() != int32(other.Process.Pid)
+			r.await(t, "replacement instance", func(inst *pb.InstanceReport) bool {
+				return inst.GetState() == "live" && inst.GetSlot() == old.GetSlot() && inst.GetPid() != int32(other.Process.Pid)
 			})
-			for _, in := range r.Reports() {
-				if in.GetPid() == int32(other.Process.Pid) {
-					t.Errorf("the unrelated process was adopted: %v", in)
+			for _, inst := range r.Reports() {
+				if inst.GetPid() == int32(other.Process.Pid) {
+					t.Errorf("the unrelated process was adopted: %v", inst)
 				}
 			}
 			select {

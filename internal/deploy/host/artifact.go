@@ -65,8 +65,8 @@ func (a *artifactCache) download(ctx context.Context, digest, path string) error
 	})
 }
 
-// collect deletes artifacts that are not in use and were last used before the given time.
-func (a *artifactCache) collect(inUse map[string]bool, before time.Time) error {
+// deleteUnused deletes the artifacts last used before cutoff, unless their digest is in resourcesInUse.
+func (a *artifactCache) deleteUnused(inUse map[string]bool, cutoff time.Time) error {
 	entries, err := os.ReadDir(a.dir)
 	if err != nil {
 		return fsutil.IgnoreNotExist(err)
@@ -74,7 +74,7 @@ func (a *artifactCache) collect(inUse map[string]bool, before time.Time) error {
 	var errs []error
 	for _, e := range entries {
 		st, err := e.Info()
-		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || st.ModTime().After(before) {
+		if err != nil || e.IsDir() || inUse["sha256:"+e.Name()] || st.ModTime().After(cutoff) {
 			continue
 		}
 		errs = append(errs, fsutil.IgnoreNotExist(os.Remove(filepath.Join(a.dir, e.Name()))))
@@ -82,10 +82,10 @@ func (a *artifactCache) collect(inUse map[string]bool, before time.Time) error {
 	return errors.Join(errs...)
 }
 
-// copyForUser copies the executable at path into the instance directory base, where another user can
-// run it, and returns the path of the copy.
-func copyForUser(path, base string) (string, error) {
-	to := filepath.Join(base, "program")
+// copyForUser copies an executable into instanceDir, where another user can run it. It returns the
+// path of the copy.
+func copyForUser(path, instanceDir string) (string, error) {
+	to := filepath.Join(instanceDir, "program")
 	if err := statedir.CopyFile(path, to, 0); err != nil {
 		return "", fmt.Errorf("cannot copy an artifact: %w", err)
 	}

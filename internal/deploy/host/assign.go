@@ -11,20 +11,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// recordLock returns the lock that serializes writes to a slot's record.
-func (sv *supervisor) recordLock(slot string) *sync.Mutex {
-	return &sv.recordLocks[maphash.String(sv.seed, slot)%uint64(len(sv.recordLocks))]
+// slotFileLock returns the lock that serializes writes to a slot's file in the state directory.
+func (sv *supervisor) slotFileLock(slot string) *sync.Mutex {
+	return &sv.slotFileLocks[maphash.String(sv.seed, slot)%uint64(len(sv.slotFileLocks))]
 }
 
-// assign saves the leader's order to run one replica, and starts or updates its supervision.
+// assign saves the leader's order to run an instance in a slot, and starts or updates that slot.
 func (sv *supervisor) assign(a service.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
-	lock := sv.recordLock(a.Slot)
+	lock := sv.slotFileLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
-	next, unchanged, err := sv.nextRecord(a)
+	next, unchanged, err := sv.slotRecordFor(a)
 	if err != nil || unchanged {
 		return err
 	}
@@ -47,17 +47,15 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	}
 	next.Restarts = min(next.Restarts, s.rec.Restarts)
 	s.rec = next
-	for _, in := range s.instances {
-		sv.renewTokenLocked(in, next.Assignment)
+	for _, inst := range s.instances {
+		sv.renewTokenLocked(inst, next.Assignment)
 	}
-	s.notify()
+	s.wakeSupervisor()
 	return nil
 }
 
-// nextRecord returns what to store on disk for assignment a, or reports that nothing would change. If
-// a is older than the last restart requested for its slot, only the stored token is updated. An
-// assignment for a different revision UID always replaces the record.
-func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchanged bool, err error) {
+// slotRecordFor returns the record to save for an assignment. unchanged means that none is needed.
+func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unchanged bool, err error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if sv.closing {
@@ -70,7 +68,7 @@ func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchang
 	}
 	if a.RestartGeneration < s.rec.Assignment.RestartGeneration && a.Token != s.rec.Assignment.Token {
 		next = s.rec
-		next.Assignment.Token = a.Token
+		next.Assignment.Token = a.Token // the rest of the assignment predates the last requested restart
 		return next, false, nil
 	}
 	if a.RestartGeneration < s.rec.Assignment.RestartGeneration || equalAssignments(a, s.rec.Assignment) {
@@ -83,10 +81,10 @@ func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchang
 	return next, false, nil
 }
 
-// stop persists a request to stop a slot. It does nothing if the slot is unknown or has a different
-// revision UID.
-func (sv *supervisor) stop(st service.Stop) error {
-	lock := sv.recordLock(st.Slot)
+// stopSlot saves a request to stop a slot's instances, without waiting for them to stop. It ignores a
+// request for an unknown slot or for a revision that the slot does not run.
+func (sv *supervisor) stopSlot(st service.Stop) error {
+	lock := sv.slotFileLock(st.Slot)
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
@@ -104,7 +102,7 @@ func (sv *supervisor) stop(st service.Stop) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	s.rec.Stop = &st
-	s.notify()
+	s.wakeSupervisor()
 	return nil
 }
 

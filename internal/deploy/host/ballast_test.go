@@ -35,8 +35,8 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 	if err := syscall.Kill(int(first.GetPid()), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	r.await(t, "a new process", func(in *pb.InstanceReport) bool {
-		return in.GetId() != first.GetId() && in.GetState() == "live"
+	r.await(t, "a new process", func(inst *pb.InstanceReport) bool {
+		return inst.GetId() != first.GetId() && inst.GetState() == "live"
 	})
 	if err := h.Health(); !errors.Is(err, errcode.Exhausted) {
 		t.Errorf("Health = %v, want Exhausted", err)

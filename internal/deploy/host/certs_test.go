@@ -60,9 +60,9 @@ func newCA(t *testing.T, lifetime time.Duration) *identity.CA {
 }
 
 // instanceCredentials opens the credential directory named in the instance's environment.
-func (r *fixture) instanceCredentials(t *testing.T, in *pb.InstanceReport) *credential.Dir {
+func (r *fixture) instanceCredentials(t *testing.T, inst *pb.InstanceReport) *credential.Dir {
 	t.Helper()
-	for _, line := range strings.Split(get(t, in.GetAddress(), "/"), "\n") {
+	for _, line := range strings.Split(get(t, inst.GetAddress(), "/"), "\n") {
 		if dir, ok := strings.CutPrefix(line, "FAIRLEAD_IDENTITY="); ok {
 			f, err := credential.Open(dir)
 			if err != nil && !errors.Is(err, credential.ErrNotFound) {
@@ -82,11 +82,11 @@ func TestCerts_InstancesStartDuringIssuerOutage(t *testing.T) {
 		c.ViewServers, c.Zone, c.Timing.CertCheckInterval = []string{"a:1", "b:2"}, "north", 10*time.Millisecond
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
-	in := r.awaitLive(t)
-	if env := get(t, in.GetAddress(), "/"); !strings.Contains(env, "FAIRLEAD_SERVERS=a:1,b:2\n") || !strings.Contains(env, "FAIRLEAD_ZONE=north\n") {
+	inst := r.awaitLive(t)
+	if env := get(t, inst.GetAddress(), "/"); !strings.Contains(env, "FAIRLEAD_SERVERS=a:1,b:2\n") || !strings.Contains(env, "FAIRLEAD_ZONE=north\n") {
 		t.Errorf("servers or zone missing from the environment: %s", env)
 	}
-	f := r.instanceCredentials(t, in)
+	f := r.instanceCredentials(t, inst)
 	if f.ID() != "" {
 		t.Fatalf("identity = %s, want none while the control plane is down", f.ID())
 	}
@@ -98,10 +98,10 @@ func TestCerts_InstancesStartDuringIssuerOutage(t *testing.T) {
 
 	// An instance that starts during an outage gets the cached certificate.
 	server.set(true, server.ca)
-	if err := syscall.Kill(int(in.GetPid()), syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(int(inst.GetPid()), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	next := r.await(t, "the next process", func(x *pb.InstanceReport) bool { return x.GetState() == "live" && x.GetId() != in.GetId() })
+	next := r.await(t, "the next process", func(x *pb.InstanceReport) bool { return x.GetState() == "live" && x.GetId() != inst.GetId() })
 	if f := r.instanceCredentials(t, next); f.ID() != "spiffe://fairlead/service/hello" {
 		t.Errorf("the replacement has identity %q", f.ID())
 	}

@@ -40,8 +40,7 @@ type Config struct {
 	DialGateway func(gateway string) []grpc.DialOption
 	// Identities issues certificates for the services on this host.
 	Identities certs.Issuer
-	// ViewServers lists the control-plane addresses from which instances can fetch the endpoints of
-	// other services. It may be empty.
+	// ViewServers lists the control-plane addresses from which instances fetch views. It may be empty.
 	ViewServers []string
 	// Version is an optional software version, reported to the leader for display.
 	Version string

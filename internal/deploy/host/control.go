@@ -26,14 +26,14 @@ import (
 // controlClient keeps a session with the control-plane leader and passes its commands to the host's
 // other components. It rejects commands from former leaders.
 type controlClient struct {
-	cfg      Config
-	log      *slog.Logger
-	ctx      context.Context
-	session  string // identifies this host process
-	dir      *statedir.Dir
-	fence    storedFence
-	leader   atomic.Pointer[grpc.ClientConn] // nil between sessions
-	shutdown shutdownState
+	cfg        Config
+	log        *slog.Logger
+	ctx        context.Context
+	sessionID  string // identifies this host process
+	dir        *statedir.Dir
+	fence      storedFence
+	leaderConn atomic.Pointer[grpc.ClientConn] // nil between sessions
+	shutdown   shutdownState
 
 	slots       slotManager
 	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
@@ -45,21 +45,21 @@ type controlClient struct {
 // slotManager starts and stops instances as the control plane commands, and reports their state.
 type slotManager interface {
 	assign(service.Assignment) error
-	stop(service.Stop) error
+	stopSlot(service.Stop) error
 	fullReport() *pb.HostReport
-	nextReport() *pb.HostReport
+	deltaReport() *pb.HostReport
 	reportPending() <-chan struct{}
 }
 
-func (c *controlClient) connected() bool { return c.leader.Load() != nil }
+func (c *controlClient) connected() bool { return c.leaderConn.Load() != nil }
 
-// applyGateways replaces the gateways that the host connects to, unless a former leader sent m.
-func (c *controlClient) applyGateways(m *pb.GatewayList) error {
-	if err := c.fence.admit(wire.Epoch(m.GetEpoch())); err != nil {
+// applyGateways sets the gateways that the host connects to. It rejects a former leader's list.
+func (c *controlClient) applyGateways(list *pb.GatewayList) error {
+	if err := c.fence.acceptEpoch(wire.Epoch(list.GetEpoch())); err != nil {
 		return fmt.Errorf("cannot apply the gateway list: %w", err)
 	}
 	addresses := map[string]string{}
-	for _, g := range m.GetGateways() {
+	for _, g := range list.GetGateways() {
 		addresses[g.GetName()] = g.GetCreditAddress()
 	}
 	return c.setGateways(addresses)
@@ -76,7 +76,7 @@ func (c *controlClient) run() {
 		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
 			return
 		}
-		if now := time.Now(); outage.Failed(now) {
+		if now := time.Now(); outage.RecordFailure(now) {
 			c.log.Warn("control plane is unreachable; instances keep running", "address", addr, "error", err, "for", outage.Downtime(now).Round(time.Second))
 		}
 		wait := retry.FullJitter(c.cfg.Timing.Redial)
@@ -105,12 +105,12 @@ func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) er
 	if err := c.handshake(stream); err != nil {
 		return err
 	}
-	c.leader.Store(conn)
-	defer c.leader.CompareAndSwap(conn, nil)
+	c.leaderConn.Store(conn)
+	defer c.leaderConn.CompareAndSwap(conn, nil)
 	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
 	defer s.work.Wait()
 	defer cancel()
-	c.log.Info("connected to the control plane", "address", addr, "disconnected_for", outage.Recovered(time.Now()).Round(time.Millisecond))
+	c.log.Info("connected to the control plane", "address", addr, "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	s.work.Go(s.sendLoop)
 	return s.receive(idleTimer)
 }
@@ -118,7 +118,7 @@ func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) er
 // handshake identifies the host to the leader. It fails if the host already knows a newer leader.
 func (c *controlClient) handshake(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
-		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.session, Epoch: wire.EpochProto(c.fence.current()),
+		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
 		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.capacity(),
 		Ip: c.cfg.Advertise.String(),
 	}}})
@@ -136,7 +136,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 		return errors.New("unexpected handshake response from the control plane")
 	}
 	c.setRelays(m.GetWelcome().GetRelays())
-	if err := c.fence.admit(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
+	if err := c.fence.acceptEpoch(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
 		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
 	}
 	return nil
@@ -144,22 +144,22 @@ func (c *controlClient) handshake(stream controlStream) error {
 
 // execute runs a command from the leader. If it returns nil, any change to stored state is on disk.
 func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error {
-	if err := c.fence.admit(wire.Epoch(cmd.GetEpoch())); err != nil {
+	if err := c.fence.acceptEpoch(wire.Epoch(cmd.GetEpoch())); err != nil {
 		return err
 	}
 	switch {
 	case cmd.GetPrepare() != nil:
-		return c.prepare(ctx, servicepb.Template(cmd.GetPrepare().GetTemplate()))
+		return c.prepare(ctx, servicepb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
 	case cmd.GetAssign() != nil:
 		return c.slots.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:
 		s := cmd.GetStop()
-		return c.slots.stop(service.Stop{
+		return c.slots.stopSlot(service.Stop{
 			Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
 			KeepLogs: s.GetKeepLogs(),
 		})
 	case cmd.GetRelease() != nil:
-		c.release(service.Release{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
+		c.permitExit(service.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
 		return nil
 	default:
 		return errcode.New(errcode.Invalid, "", "unknown host command type")
@@ -169,14 +169,14 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
-		Template: servicepb.Template(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
+		Template: servicepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(),
 	}
 }
 
-// fetchArtifact reads an artifact from the leader.
-func (c *controlClient) fetchArtifact(ctx context.Context, digest string, to io.Writer) error {
-	conn := c.leader.Load()
+// fetchArtifact downloads the executable with the given digest from the leader into w.
+func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.Writer) error {
+	conn := c.leaderConn.Load()
 	if conn == nil {
 		return errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
 	}
@@ -192,7 +192,7 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, to io.
 		if err != nil {
 			return err
 		}
-		if _, err := to.Write(m.GetChunk()); err != nil {
+		if _, err := w.Write(m.GetChunk()); err != nil {
 			return err
 		}
 	}

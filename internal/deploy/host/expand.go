@@ -2,24 +2,24 @@ package host
 
 import "strings"
 
-// expand replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
+// expandVars replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
 // unknown variables are left unchanged, and $$ is a literal $.
-func expand(s string, env map[string]string) string {
+func expandVars(s string, env map[string]string) string {
 	var out strings.Builder
 	for i := 0; i < len(s); i++ {
 		if s[i] != '$' || i+1 == len(s) {
 			out.WriteByte(s[i])
 			continue
 		}
-		text, used := expandAt(s[i+1:], env)
+		text, used := expandAfterDollar(s[i+1:], env)
 		out.WriteString(text)
 		i += used
 	}
 	return out.String()
 }
 
-// expandAt expands the text after a $ and returns the result and the number of bytes consumed.
-func expandAt(rest string, env map[string]string) (string, int) {
+// expandAfterDollar expands the text after a $ and returns the result and the number of bytes consumed.
+func expandAfterDollar(rest string, env map[string]string) (string, int) {
 	switch rest[0] {
 	case '$':
 		return "$", 1

@@ -32,7 +32,7 @@ var expandEnv = map[string]string{"PORT": "20001", "NAME": "hello", "NESTED": "$
 
 func TestExpand_MatchesKubernetes(t *testing.T) {
 	for _, c := range expandCases {
-		if got := expand(c.in, expandEnv); got != c.want {
+		if got := expandVars(c.in, expandEnv); got != c.want {
 			t.Errorf("expand(%q) = %q, want %q", c.in, got, c.want)
 		}
 	}
@@ -42,12 +42,12 @@ func FuzzExpand(f *testing.F) {
 	for _, c := range expandCases {
 		f.Add(c.in)
 	}
-	f.Fuzz(func(t *testing.T, in string) {
-		if got := expand(in, nil); !strings.Contains(in, "$$") && got != in {
-			t.Errorf("expand(%q) = %q without any variable", in, got)
+	f.Fuzz(func(t *testing.T, inst string) {
+		if got := expandVars(inst, nil); !strings.Contains(inst, "$$") && got != inst {
+			t.Errorf("expand(%q) = %q without any variable", inst, got)
 		}
-		if got := expand(strings.ReplaceAll(in, "$", "$$"), expandEnv); got != in {
-			t.Errorf("escaped %q came back as %q", in, got)
+		if got := expandVars(strings.ReplaceAll(inst, "$", "$$"), expandEnv); got != inst {
+			t.Errorf("escaped %q came back as %q", inst, got)
 		}
 	})
 }

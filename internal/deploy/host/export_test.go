@@ -27,7 +27,7 @@ import (
 // Hooks for tests that drive a host without a control plane.
 
 func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
-func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stop(s) }
+func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stopSlot(s) }
 func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.fullReport().GetInstances() }
 
 func (h *Host) ApplyGateways(l *pb.GatewayList) error {
@@ -39,7 +39,7 @@ func (h *Host) Execute(commands ...*pb.HostCommand) []*pb.AttachRequest {
 	sent := &recordingStream{}
 	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: sent, queues: map[string][]*pb.HostCommand{}}
 	for _, c := range commands {
-		s.runQueue(queueKey(c), c)
+		s.runQueue(commandTarget(c), c)
 	}
 	return sent.all
 }
@@ -55,7 +55,7 @@ func (l *recordingStream) Send(m *pb.AttachRequest) error {
 }
 
 func (h *Host) OutstandingCredits(instance string) int {
-	n, _ := h.credits.Outstanding(instance)
+	n, _ := h.credits.OutstandingCredits(instance)
 	return n
 }
 
@@ -122,7 +122,7 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 
 func (h *Host) UnschedulableReason() string { return h.control.capacity().GetUnschedulableReason() }
 
-func (h *Host) Marker() string { return h.launcher.marker }
+func (h *Host) Marker() string { return h.launcher.hostID }
 
 func (h *Host) Running() bool {
 	h.supervisor.mu.Lock()
@@ -174,8 +174,8 @@ func (h *Host) Ballast() int64 {
 func (h *Host) TracksDescendant(instance string, pid int) bool {
 	h.supervisor.mu.Lock()
 	defer h.supervisor.mu.Unlock()
-	in := h.supervisor.instances[instance]
-	return in != nil && in.proc.Descendants()[pid] != 0
+	inst := h.supervisor.instances[instance]
+	return inst != nil && inst.proc.Descendants()[pid] != 0
 }
 
 // Exited reports whether the process is a zombie or no longer exists.

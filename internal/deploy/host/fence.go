@@ -9,23 +9,22 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const maxEarlierIncarnations = 16 // how many replaced stores' leaders a Fence remembers
+const maxEarlierIncarnations = 16 // limits the length of [Fence.Earlier]
 
 // Fence rejects commands from superseded leaders. It is immutable: Evaluate returns the updated
 // fence, which must be persisted before the command runs.
 type Fence struct {
-	// Current is the epoch (leadership term) of the last accepted leader, or zero if there is none.
+	// Current is the epoch of the last accepted leader, or zero if there is none.
 	Current view.Epoch `json:"current"`
-	// Earlier has the highest epoch seen before each time the store was replaced by a new one, newest
-	// first, so that stale leaders of those earlier stores are also rejected.
+	// Earlier has the highest accepted epoch of each previous incarnation, newest first.
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }
 
-// FenceResult describes how accepting a leader's epoch changed the host's record of known leaders.
+// FenceResult is the updated Fence after a leader's epoch has been accepted.
 type FenceResult struct {
 	Fence          Fence
 	Changed        bool // Fence must be persisted before the command runs
-	NewIncarnation bool // the leader uses a different store, such as one restored from a backup
+	NewIncarnation bool // the store was replaced; restoring a backup keeps the incarnation
 }
 
 // Evaluate decides whether to obey the leader with epoch e. It returns [errcode.Superseded] if a
@@ -34,7 +33,7 @@ func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	if e.Incarnation == "" {
 		return FenceResult{}, errcode.New(errcode.Invalid, "", "the command has no leader epoch")
 	}
-	if err := checkEpoch(e, f.highest(e.Incarnation)); err != nil {
+	if err := rejectStaleEpoch(e, f.highestEpoch(e.Incarnation)); err != nil {
 		return FenceResult{}, err
 	}
 	if e == f.Current {
@@ -50,8 +49,8 @@ func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	return v, nil
 }
 
-// highest returns the newest leader epoch accepted from the store with the given ID, or zero.
-func (f Fence) highest(incarnation string) view.Epoch {
+// highestEpoch returns the highest epoch accepted for an incarnation, or zero if there is none.
+func (f Fence) highestEpoch(incarnation string) view.Epoch {
 	for _, e := range append([]view.Epoch{f.Current}, f.Earlier...) {
 		if e.Incarnation == incarnation {
 			return e
@@ -60,7 +59,7 @@ func (f Fence) highest(incarnation string) view.Epoch {
 	return view.Epoch{}
 }
 
-func checkEpoch(e, highest view.Epoch) error {
+func rejectStaleEpoch(e, highest view.Epoch) error {
 	switch e.Compare(highest) {
 	case view.Older:
 		return errcode.New(errcode.Superseded, "", "the command is from a former leader: its epoch %s is older than the accepted epoch %s", e, highest)
@@ -71,16 +70,15 @@ func checkEpoch(e, highest view.Epoch) error {
 	}
 }
 
-// loadFence reads the highest leader epochs that the host has accepted. They are stored twice, with
-// checksums, so that corruption neither admits a stale leader nor locks out the current one. The
-// newer valid copy is used. If both are corrupt, an operator must intervene.
-func loadFence(f *statedir.Dir) (Fence, error) {
-	copies, err := statedir.ReadTwice[Fence](f, fileFence)
+// loadFence reads the leader epochs that the host has accepted. It uses the newer of two checksummed
+// copies, so that one corrupt file cannot admit a stale leader. It fails if both are corrupt.
+func loadFence(dir *statedir.Dir) (Fence, error) {
+	copies, err := statedir.ReadBothCopies[Fence](dir, fileFence)
 	switch {
 	case errors.Is(err, statedir.ErrCorrupt):
 		return Fence{}, errcode.New(errcode.NeedsOperator,
 			"delete both files to make the host accept the current leader",
-			"cannot load the last accepted leader epoch: both %s and %s are corrupt: %w", f.Path(fileFence), f.Path(statedir.BackupName(fileFence)), err)
+			"cannot load the last accepted leader epoch: both %s and %s are corrupt: %w", dir.Path(fileFence), dir.Path(statedir.BackupName(fileFence)), err)
 	case err != nil || len(copies) == 0:
 		return Fence{}, err
 	case len(copies) == 2 && copies[1].Current.Compare(copies[0].Current) == view.Newer:
@@ -90,22 +88,22 @@ func loadFence(f *statedir.Dir) (Fence, error) {
 	}
 }
 
-// storedFence keeps the highest accepted leader epochs on disk. It is safe for concurrent use.
+// storedFence is a [Fence] that is saved to disk on every change. It is safe for concurrent use.
 type storedFence struct {
 	dir   *statedir.Dir
 	mu    sync.Mutex
 	fence Fence
 }
 
-// admit persists the leader epoch e, or returns an error if another leader has superseded it.
-func (f *storedFence) admit(e view.Epoch) error {
+// acceptEpoch persists the leader epoch e, or returns an error if another leader has superseded it.
+func (f *storedFence) acceptEpoch(e view.Epoch) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v, err := f.fence.Evaluate(e)
 	if err != nil || !v.Changed {
 		return err
 	}
-	if err := f.dir.WriteTwice(fileFence, v.Fence); err != nil {
+	if err := f.dir.WriteWithBackup(fileFence, v.Fence); err != nil {
 		return err
 	}
 	if v.NewIncarnation {
@@ -115,7 +113,7 @@ func (f *storedFence) admit(e view.Epoch) error {
 	return nil
 }
 
-func (f *storedFence) current() view.Epoch {
+func (f *storedFence) lastAcceptedEpoch() view.Epoch {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.fence.Current

@@ -31,7 +31,7 @@ func TestStateDir_IsLocked(t *testing.T) {
 	if !errors.Is(err, errcode.Conflict) || !strings.Contains(err.Error(), fmt.Sprint(os.Getpid())) {
 		t.Errorf("second process: %v, want a conflict that names %d", err, os.Getpid())
 	}
-	marker, err := loadMarker(f)
+	hostID, err := loadHostID(f)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,8 +41,8 @@ func TestStateDir_IsLocked(t *testing.T) {
 		t.Fatalf("cannot reopen after Close: %v", err)
 	}
 	defer restarted.Close()
-	if got, err := loadMarker(restarted); err != nil || got != marker {
-		t.Errorf("the marker changed from %q to %q", marker, got)
+	if got, err := loadHostID(restarted); err != nil || got != hostID {
+		t.Errorf("the marker changed from %q to %q", hostID, got)
 	}
 }
 
@@ -151,13 +151,13 @@ func TestArtifactCache_CollectsUnused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := a.collect(nil, time.Now().Add(-time.Hour)); err != nil {
+	if err := a.deleteUnused(nil, time.Now().Add(-time.Hour)); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(a.dir); len(left) != 2 {
 		t.Fatalf("%d recently used artifacts remain, want 2", len(left))
 	}
-	if err := a.collect(map[string]bool{"sha256:used": true}, time.Now().Add(time.Hour)); err != nil {
+	if err := a.deleteUnused(map[string]bool{"sha256:used": true}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(a.dir); len(left) != 1 || left[0].Name() != "used" {

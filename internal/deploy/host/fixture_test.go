@@ -133,9 +133,9 @@ func (r *fixture) await(t *testing.T, desc string, ok func(*pb.InstanceReport) b
 	t.Helper()
 	var found *pb.InstanceReport
 	for deadline := time.Now().Add(30 * time.Second); found == nil; {
-		for _, in := range r.Reports() {
-			if ok(in) {
-				found = in
+		for _, inst := range r.Reports() {
+			if ok(inst) {
+				found = inst
 			}
 		}
 		if found == nil && time.Now().After(deadline) {
@@ -148,13 +148,13 @@ func (r *fixture) await(t *testing.T, desc string, ok func(*pb.InstanceReport) b
 
 func (r *fixture) awaitLive(t *testing.T) *pb.InstanceReport {
 	t.Helper()
-	return r.await(t, "live instance", func(in *pb.InstanceReport) bool { return in.GetState() == "live" })
+	return r.await(t, "live instance", func(inst *pb.InstanceReport) bool { return inst.GetState() == "live" })
 }
 
 func (r *fixture) awaitDetail(t *testing.T, text string) *pb.InstanceReport {
 	t.Helper()
-	return r.await(t, "instance with detail "+text, func(in *pb.InstanceReport) bool {
-		return strings.Contains(in.GetDetail(), text)
+	return r.await(t, "instance with detail "+text, func(inst *pb.InstanceReport) bool {
+		return strings.Contains(inst.GetDetail(), text)
 	})
 }
 

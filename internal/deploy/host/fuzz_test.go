@@ -35,10 +35,10 @@ func FuzzHostCommands(f *testing.F) {
 	f.Add(encodeMessages(f, &pb.HostCommand{Id: "1", Epoch: epoch, Command: assign}, &pb.HostCommand{Id: "2", Epoch: older, Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{Slot: "a-00001.0"}}}))
 	f.Add(encodeMessages(f, &pb.HostCommand{Epoch: epoch}, &pb.HostCommand{Command: assign}))
 	f.Add(encodeMessages(f, &pb.HostCommand{Epoch: epoch, Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{Slot: "../../x", Service: "a", Revision: "a"}}}))
-	f.Fuzz(func(t *testing.T, in []byte) {
+	f.Fuzz(func(t *testing.T, inst []byte) {
 		h := idleHost(t)
 		var highest uint64 // within one incarnation
-		forEachMessage(in, func() *pb.HostCommand { return &pb.HostCommand{} }, func(c *pb.HostCommand) {
+		forEachMessage(inst, func() *pb.HostCommand { return &pb.HostCommand{} }, func(c *pb.HostCommand) {
 			if c.GetPrepare() != nil {
 				return // needs a control plane to fetch artifacts from
 			}
@@ -58,14 +58,14 @@ func FuzzHostCommands(f *testing.F) {
 }
 
 // forEachMessage decodes protobuf messages, each prefixed with a two-byte length.
-func forEachMessage[M proto.Message](in []byte, make func() M, handle func(M)) {
-	for len(in) >= 2 {
-		n := min(int(binary.BigEndian.Uint16(in)), len(in)-2)
+func forEachMessage[M proto.Message](inst []byte, make func() M, handle func(M)) {
+	for len(inst) >= 2 {
+		n := min(int(binary.BigEndian.Uint16(inst)), len(inst)-2)
 		m := make()
-		if proto.Unmarshal(in[2:2+n], m) == nil {
+		if proto.Unmarshal(inst[2:2+n], m) == nil {
 			handle(m)
 		}
-		in = in[2+n:]
+		inst = inst[2+n:]
 	}
 }
 

@@ -69,9 +69,9 @@ func startBlockedRequest(t *testing.T, address string) net.Conn {
 	return c
 }
 
-func strandedCredits(in *pb.InstanceReport) map[string]int {
+func strandedCredits(inst *pb.InstanceReport) map[string]int {
 	out := map[string]int{}
-	for _, a := range in.GetStrandedCredits() {
+	for _, a := range inst.GetStrandedCredits() {
 		out[a.GetGateway()] = int(a.GetCredits())
 	}
 	return out
@@ -89,13 +89,13 @@ func TestCredits_ReclaimedAfterGatewayExit(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.BlocksRequests)
 	tmpl.Concurrency = 10
 	r.assign(t, tmpl)
-	in := r.awaitLive(t)
-	id := in.GetId()
+	inst := r.awaitLive(t)
+	id := inst.GetId()
 	waitFor(t, "both have half", func() bool { return one.balance(id) == 5 && two.balance(id) == 5 })
-	request := startBlockedRequest(t, in.GetAddress())
+	request := startBlockedRequest(t, inst.GetAddress())
 
 	one.stop(t) // disconnected, but it may still dispatch requests
-	r.await(t, "report of stranded credits", func(in *pb.InstanceReport) bool { return strandedCredits(in)["one"] == 5 })
+	r.await(t, "report of stranded credits", func(inst *pb.InstanceReport) bool { return strandedCredits(inst)["one"] == 5 })
 	two.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 9}}})
 	if r.OutstandingCredits(id) != 10 || two.balance(id) != 5 {
 		t.Fatalf("%d credits outstanding, %d at gateway two; want 10, 5", r.OutstandingCredits(id), two.balance(id))
@@ -104,16 +104,16 @@ func TestCredits_ReclaimedAfterGatewayExit(t *testing.T) {
 	if err := request.Close(); err != nil { // the kernel closes a process's sockets before its exit is visible
 		t.Fatal(err)
 	}
-	addr := netip.MustParseAddrPort(in.GetAddress())
+	addr := netip.MustParseAddrPort(inst.GetAddress())
 	waitFor(t, "the connection is half closed", func() bool { return process.HasHalfClosedConnection(addr) })
 	kill(t, peer)
 	waitFor(t, "reclaiming is postponed", postponed.Load)
 	if n := two.balance(id); n != 5 {
 		t.Fatalf("gateway two has %d credits, want 5 while gateway one's request is in flight", n)
 	}
-	get(t, in.GetAddress(), "/release")
+	get(t, inst.GetAddress(), "/release")
 	waitFor(t, "gateway two has all credits", func() bool { return two.balance(id) == 10 })
-	r.await(t, "report without stranded credits", func(in *pb.InstanceReport) bool { return len(in.GetStrandedCredits()) == 0 })
+	r.await(t, "report without stranded credits", func(inst *pb.InstanceReport) bool { return len(inst.GetStrandedCredits()) == 0 })
 }
 
 func TestOpenPeer_RejectsOtherMachineOrNamespace(t *testing.T) {

@@ -180,9 +180,9 @@ func tenCreditTemplate() service.Template {
 	return tmpl
 }
 
-func portOf(t *testing.T, in *pb.InstanceReport) int {
+func portOf(t *testing.T, inst *pb.InstanceReport) int {
 	t.Helper()
-	a, err := net.ResolveTCPAddr("tcp", in.GetAddress())
+	a, err := net.ResolveTCPAddr("tcp", inst.GetAddress())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -209,24 +209,24 @@ func TestStop_WithdrawsAndWaitsForRequests(t *testing.T) {
 	r := startHost(t)
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return g.balance(in.GetId()) == 10 })
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	g.mu.Lock()
-	g.busy[in.GetId()] = 1
+	g.busy[inst.GetId()] = 1
 	g.mu.Unlock()
-	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: time.Minute}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "idle credits are back", func() bool { return r.OutstandingCredits(in.GetId()) == 1 })
+	waitFor(t, "idle credits are back", func() bool { return r.OutstandingCredits(inst.GetId()) == 1 })
 	if !g.received("terminating") || g.received("exited") {
 		t.Fatalf("the gateway received %v, want terminating but not exited", g.messages)
 	}
-	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "hello") {
+	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "hello") {
 		t.Fatalf("draining instance's response = %q, want hello", got)
 	}
 	g.mu.Lock()
-	g.busy[in.GetId()] = 0
-	err := g.returnLocked(in.GetId(), 1)
+	g.busy[inst.GetId()] = 0
+	err := g.returnLocked(inst.GetId(), 1)
 	g.mu.Unlock()
 	if err != nil {
 		t.Fatal(err)
@@ -239,13 +239,13 @@ func TestStop_ProceedsAfterDrainTimeout(t *testing.T) {
 	r := startHost(t)
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return g.balance(in.GetId()) == 10 })
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	g.mu.Lock()
-	g.busy[in.GetId()] = 1
+	g.busy[inst.GetId()] = 1
 	g.mu.Unlock()
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: 300 * time.Millisecond}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: 300 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 })
@@ -260,10 +260,10 @@ func TestStop_WaitsForWithdrawTimeout(t *testing.T) {
 	g.mute = true
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return g.balance(in.GetId()) == 10 })
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: time.Millisecond}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 })
@@ -277,11 +277,11 @@ func TestPort_IsReservedUntilExitIsAcknowledged(t *testing.T) {
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.WithdrawTimeout = 300 * time.Millisecond })
 	r.setGateways(t, quiet, quick)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return quiet.balance(in.GetId()) == 5 && quick.balance(in.GetId()) == 5 })
-	port := portOf(t, in)
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return quiet.balance(inst.GetId()) == 5 && quick.balance(inst.GetId()) == 5 })
+	port := portOf(t, inst)
 	quiet.stop(t) // a disconnect is not an acknowledgement
-	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: time.Millisecond}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 && quick.received("exited") })
@@ -297,17 +297,17 @@ func TestCredits_RegrantedAfterGatewayRestart(t *testing.T) {
 	r := startHost(t)
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return g.balance(in.GetId()) == 10 })
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	g.stop(t)
-	if r.OutstandingCredits(in.GetId()) != 10 {
-		t.Fatalf("the disconnected gateway has %d credits, want 10", r.OutstandingCredits(in.GetId()))
+	if r.OutstandingCredits(inst.GetId()) != 10 {
+		t.Fatalf("the disconnected gateway has %d credits, want 10", r.OutstandingCredits(inst.GetId()))
 	}
 	g.mu.Lock()
 	g.session, g.balances = "s2", map[string]int{}
 	g.mu.Unlock()
 	g.listen(t, g.addr)
-	waitFor(t, "all credits are granted again", func() bool { return g.balance(in.GetId()) == 10 })
+	waitFor(t, "all credits are granted again", func() bool { return g.balance(inst.GetId()) == 10 })
 }
 
 func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
@@ -318,9 +318,9 @@ func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
 	r.setGateways(t, slow, quick)
 	for range 3 {
 		r.assign(t, tenCreditTemplate())
-		in := r.awaitLive(t)
-		waitFor(t, "credits", func() bool { return quick.balance(in.GetId()) > 0 })
-		if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: time.Millisecond}); err != nil {
+		inst := r.awaitLive(t)
+		waitFor(t, "credits", func() bool { return quick.balance(inst.GetId()) > 0 })
+		if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 			t.Fatal(err)
 		}
 		waitFor(t, "the other gateway receives the withdrawal", func() bool { return quick.received("terminating") })
@@ -335,14 +335,14 @@ func TestCredits_SuspendedAfterConnectionRefused(t *testing.T) {
 	r := startHost(t)
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
-	in := r.awaitLive(t)
-	waitFor(t, "credits", func() bool { return g.balance(in.GetId()) == 10 })
+	inst := r.awaitLive(t)
+	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	g.mu.Lock()
-	g.balances[in.GetId()] = 0
+	g.balances[inst.GetId()] = 0
 	g.mu.Unlock()
 	refused := time.Now()
-	g.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: in.GetId(), Credits: 10, Reason: "connection refused"}}})
-	waitFor(t, "credits again", func() bool { return g.balance(in.GetId()) == 10 })
+	g.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: inst.GetId(), Credits: 10, Reason: "connection refused"}}})
+	waitFor(t, "credits again", func() bool { return g.balance(inst.GetId()) == 10 })
 	if took := time.Since(refused); took < 100*time.Millisecond {
 		t.Errorf("granted again after %v, before the next readiness check", took)
 	}

@@ -69,19 +69,19 @@ func (h *Host) assemble(cfg Config) error {
 		Now: cfg.Now, ReuseDelay: cfg.Timing.PortReuseDelay,
 	}
 	boot, bootErr := process.BootID()
-	marker, markerErr := loadMarker(h.dir)
+	hostID, hostIDErr := loadHostID(h.dir)
 	fence, fenceErr := loadFence(h.dir)
 	slots, corrupt, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
-	if err := cmp.Or(bootErr, markerErr, registry.Init(), fenceErr, err); err != nil {
+	if err := cmp.Or(bootErr, hostIDErr, registry.Init(), fenceErr, err); err != nil {
 		return err
 	}
-	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+marker)
+	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+hostID)
 	session := newID(cfg.Now())
 
-	l := &launcher{cfg: cfg, dir: h.dir, marker: marker, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
+	l := &launcher{cfg: cfg, dir: h.dir, hostID: hostID, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
 	sv := &supervisor{
-		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, boot: boot, ctx: h.ctx,
+		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
 		pending: newPendingReport(),
 	}
@@ -91,17 +91,17 @@ func (h *Host) assemble(cfg Config) error {
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello: &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		Dial:  cfg.DialGateway, Redial: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
-		ReleasePort: registry.Release, OnChange: sv.reportAll,
+		ReleasePort: registry.Release, OnChange: sv.markAllChanged,
 	})
 	if err != nil {
 		return err
 	}
 	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
 	h.control = &controlClient{
-		cfg: cfg, log: h.log, ctx: h.ctx, session: session, dir: h.dir,
+		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
 		slots: sv, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
-		logs: logs.Sender{Current: sv.logSources, Retained: logs.Retained(h.dir.Path(dirFailedLogs))},
+		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Log: h.log}
@@ -125,19 +125,19 @@ func (h *Host) Run(ctx context.Context) error {
 	defer h.supervisor.workers.Wait()
 	defer h.workers.Wait()
 	defer h.cancel()
-	if err := h.supervisor.adopt(h.corruptSlots); err != nil {
+	if err := h.supervisor.adoptInstances(h.corruptSlots); err != nil {
 		return err
 	}
 	h.credits.Start()
-	h.supervisor.startSlots()
+	h.supervisor.startSupervising()
 	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.selfReports.Serve(h.ctx) })
 	h.startMaintenance()
 	<-ctx.Done()
 	if !h.cfg.KeepInstances {
-		h.control.leave()
+		h.control.requestEvacuation()
 		h.supervisor.shutDown()
-		h.flushExits()
+		h.awaitExitsReported()
 		h.control.reportStopped()
 	}
 	h.cancel()
@@ -145,9 +145,9 @@ func (h *Host) Run(ctx context.Context) error {
 	return h.credits.SaveExits()
 }
 
-// flushExits waits briefly for the leader and connected gateways to learn that the instances have
-// exited. Those that are disconnected learn it when the host next starts.
-func (h *Host) flushExits() {
+// awaitExitsReported waits up to a second for the leader and gateways to learn that the instances
+// have exited. Disconnected peers are notified when the host next starts.
+func (h *Host) awaitExitsReported() {
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
 		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported()) {
 			return
@@ -165,24 +165,24 @@ func (h *Host) startMaintenance() {
 		})
 	}
 	timing := h.cfg.Timing
-	every(timing.CheckInterval, h.supervisor.trackDescendants)
+	every(timing.CheckInterval, h.supervisor.recordChildProcesses)
 	every(diskCheckInterval, func() {
-		for _, in := range h.supervisor.runningInstances() {
-			if err := in.output.Rotate(); err != nil {
-				h.log.Error("cannot rotate an instance's log", "instance", in.rec.ID, "error", err)
+		for _, inst := range h.supervisor.runningInstances() {
+			if err := inst.output.Rotate(); err != nil {
+				h.log.Error("cannot rotate an instance's log", "instance", inst.rec.ID, "error", err)
 			}
 		}
 		h.dir.Ballast.Refill()
 	})
 	every(min(time.Minute, timing.ArtifactRetention), func() {
-		_, digests := h.supervisor.inUse()
-		if err := h.launcher.artifacts.collect(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {
+		_, digests := h.supervisor.resourcesInUse()
+		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {
 			h.log.Error("cannot delete unused artifacts", "error", err)
 		}
 	})
 	if h.launcher.certs.Enabled() {
 		every(timing.CertCheckInterval, func() {
-			services, _ := h.supervisor.inUse()
+			services, _ := h.supervisor.resourcesInUse()
 			h.launcher.certs.Refresh(h.ctx, services)
 		})
 	}

@@ -28,7 +28,7 @@ type instance struct {
 	recheck chan struct{} // requests an immediate readiness check
 	done    chan struct{} // closed when the process and its descendants have exited
 
-	renewedToken atomic.Pointer[string] // replaces the token in rec
+	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
 	state        fleet.InstanceState
@@ -45,119 +45,119 @@ type instance struct {
 	listenerLost  bool          // it stopped listening and must be replaced
 	hostError     bool          // the launch failed because of the host, not the program
 	wasLive       bool
-	retiring      bool   // the host is draining or stopping it
-	retireSeq     uint64 // order in which instances began to stop; 0 if not stopping
+	stopping      bool   // the host is draining or stopping it
+	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping
 }
 
-func (in *instance) slot() string { return in.rec.Assignment.Slot }
+func (inst *instance) slotID() string { return inst.rec.Assignment.Slot }
 
-func (in *instance) running() bool { return in.state != fleet.InstanceExited }
+func (inst *instance) running() bool { return inst.state != fleet.InstanceExited }
 
-// monitor registers a running instance with the broker that shares its capacity among gateways, and
-// starts the goroutines that wait for its exit and check its readiness.
-func (sv *supervisor) monitor(in *instance) {
+// startMonitoring registers a running instance with the credit broker. It starts the goroutines that
+// check the instance's readiness and wait for its exit.
+func (sv *supervisor) startMonitoring(inst *instance) {
 	sv.credits.Add(credits.Instance{
-		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainTimeout(in),
-		Token: in.token, Recheck: func() { notify.Signal(in.recheck) },
-	}, in.wasLive)
-	sv.workers.Go(func() { sv.awaitExit(in) })
-	sv.workers.Go(func() { sv.runReadinessChecks(in) })
+		ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
+		Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
+	}, inst.wasLive)
+	sv.workers.Go(func() { sv.awaitExit(inst) })
+	sv.workers.Go(func() { sv.runReadinessChecks(inst) })
 }
 
 // awaitExit waits for the main process to exit, kills its descendants and records the exit. If the
 // host stops first, the process is left running.
-func (sv *supervisor) awaitExit(in *instance) {
-	if !in.proc.Wait(sv.ctx) {
+func (sv *supervisor) awaitExit(inst *instance) {
+	if !inst.proc.Wait(sv.ctx) {
 		return
 	}
 	sv.mu.Lock()
-	expected := in.retiring
+	expected := inst.stopping
 	sv.mu.Unlock()
 	var daemonized string
 	if !expected {
-		daemonized = in.proc.Daemonized()
+		daemonized = inst.proc.DescribeDaemon()
 	}
-	status, err := in.proc.Reap(sv.cfg.Timing.KillTimeout)
+	status, err := inst.proc.Reap(sv.cfg.Timing.KillTimeout)
 	if err != nil {
-		sv.log.Error("cannot kill the remaining processes of an exited instance", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot kill the remaining processes of an exited instance", "instance", inst.rec.ID, "error", err)
 	}
-	sv.handleExit(in, status, daemonized)
+	sv.handleExit(inst, status, daemonized)
 }
 
-// handleExit records an exit and notifies the gateways, the leader and the slot. daemonized describes
-// a process that the instance left running in the background, if any.
-func (sv *supervisor) handleExit(in *instance, status, daemonized string) {
-	lines := in.output.LastLines(20)
+// handleExit records an instance's exit and notifies the gateways, the leader and the slot.
+// daemonMessage describes a process that the instance left in the background, or is empty.
+func (sv *supervisor) handleExit(inst *instance, status, daemonMessage string) {
+	lines := inst.output.LastLines(20)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	in.state, in.exitStatus, in.lastLines = fleet.InstanceExited, status, lines
+	inst.state, inst.exitStatus, inst.lastLines = fleet.InstanceExited, status, lines
 	switch {
-	case daemonized != "":
-		in.detail = daemonized
-	case !in.listenerLost: // otherwise, keep the reason why the host stopped it
-		in.detail = status
+	case daemonMessage != "":
+		inst.detail = daemonMessage
+	case !inst.listenerLost: // otherwise, keep the reason why the host stopped it
+		inst.detail = status
 	}
-	liveFor := in.liveFor()
-	in.liveSince = time.Time{}
-	sv.credits.Exited(in.rec.ID, in.rec.Port, in.wasLive)
-	close(in.done)
-	sv.pending.markChangedLocked(in)
-	if s := sv.slots[in.slot()]; s != nil {
+	liveFor := inst.liveFor()
+	inst.liveSince = time.Time{}
+	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
+	close(inst.done)
+	sv.pending.markChangedLocked(inst)
+	if s := sv.slots[inst.slotID()]; s != nil {
 		if sv.ctx.Err() == nil {
-			s.reservePortLocked(in)
+			s.reservePortLocked(inst)
 		}
-		s.recordExitLocked(in, liveFor, sv.cfg.Timing)
+		s.recordExitLocked(inst, liveFor, sv.cfg.Timing)
 	}
-	sv.log.Info("instance exited", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", liveFor)
+	sv.log.Info("instance exited", "instance", inst.rec.ID, "slot", inst.slotID(), "status", status, "live_for", liveFor)
 }
 
 // liveFor returns how long the instance has been ready without interruption, or 0 if it is not.
-func (in *instance) liveFor() time.Duration {
-	if in.liveSince.IsZero() {
+func (inst *instance) liveFor() time.Duration {
+	if inst.liveSince.IsZero() {
 		return 0
 	}
-	return time.Since(in.liveSince)
+	return time.Since(inst.liveSince)
 }
 
 // removeInstanceFiles deletes an exited instance's files. The record is deleted last, after the exit
 // is persisted, so that a restarted host can finish the cleanup.
-func (sv *supervisor) removeInstanceFiles(in *instance) {
+func (sv *supervisor) removeInstanceFiles(inst *instance) {
 	if err := sv.credits.SaveExits(); err != nil {
-		sv.log.Error("cannot save an instance's exit", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot save an instance's exit", "instance", inst.rec.ID, "error", err)
 		return
 	}
-	if err := in.output.Remove(); err != nil {
-		sv.log.Error("cannot remove an instance's log", "instance", in.rec.ID, "error", err)
+	if err := inst.output.Remove(); err != nil {
+		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
 	}
-	if err := removeTree(in.rec.Dir); err != nil {
-		sv.log.Error("cannot remove an instance's directory", "instance", in.rec.ID, "error", err)
+	if err := removeTree(inst.rec.Dir); err != nil {
+		sv.log.Error("cannot remove an instance's directory", "instance", inst.rec.ID, "error", err)
 	}
-	if err := sv.dir.Remove(instanceFile(in.rec.ID)); err != nil {
-		sv.log.Error("cannot remove an instance's record", "instance", in.rec.ID, "error", err)
+	if err := sv.dir.Remove(instanceFile(inst.rec.ID)); err != nil {
+		sv.log.Error("cannot remove an instance's record", "instance", inst.rec.ID, "error", err)
 	}
 }
 
-// token returns signed proof that this host may run the instance. It is safe for concurrent use.
-func (in *instance) token() string {
-	if token := in.renewedToken.Load(); token != nil {
+// assignmentToken returns signed proof that this host may run the instance. It needs no lock.
+func (inst *instance) assignmentToken() string {
+	if token := inst.renewedToken.Load(); token != nil {
 		return *token
 	}
-	return in.rec.Assignment.Token
+	return inst.rec.Assignment.Token
 }
 
-// renewTokenLocked copies a's token, the signed proof that this host may run the instance, to the
-// running instance. The token changes when the host's address or the CA does.
-func (sv *supervisor) renewTokenLocked(in *instance, a service.Assignment) {
-	if a.Token != in.token() && sameRevisionUID(a, in.rec.Assignment) {
-		in.renewedToken.Store(&a.Token)
-		sv.pending.markChangedLocked(in)
+// renewTokenLocked gives a running instance the assignment's signed token. The leader issues a new
+// token when the host's address or the CA changes.
+func (sv *supervisor) renewTokenLocked(inst *instance, a service.Assignment) {
+	if a.Token != inst.assignmentToken() && sameRevisionUID(a, inst.rec.Assignment) {
+		inst.renewedToken.Store(&a.Token)
+		sv.pending.markChangedLocked(inst)
 	}
 }
 
-func (in *instance) logSource() logs.Source {
-	a := &in.rec.Assignment
-	return logs.Source{
-		ID: in.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
-		Token: in.token(), File: in.output,
+func (inst *instance) instanceLog() logs.InstanceLog {
+	a := &inst.rec.Assignment
+	return logs.InstanceLog{
+		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
+		Token: inst.assignmentToken(), File: inst.output,
 	}
 }

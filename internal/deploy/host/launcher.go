@@ -43,7 +43,7 @@ const (
 type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
-	marker      string // host ID, set in each instance's environment
+	hostID      string // set in each instance's environment
 	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
@@ -104,44 +104,44 @@ func (l *launcher) instanceDir(id string, user *process.User) (string, error) {
 	if user == nil {
 		return l.dir.Path(dirWork, id), nil
 	}
-	if err := process.MakeUserRoot(l.cfg.UserDir); err != nil {
+	if err := process.MakeUserInstancesDir(l.cfg.UserDir); err != nil {
 		return "", err
 	}
 	return l.cfg.UserDir + "/" + id, nil
 }
 
-func (l *launcher) start(ctx context.Context, in *instance, user *process.User) error {
-	t := in.rec.Assignment.Template
-	f, err := process.MakeDirs(in.rec.Dir, user)
+func (l *launcher) start(ctx context.Context, inst *instance, user *process.User) error {
+	t := inst.rec.Assignment.Template
+	f, err := process.MakeDirs(inst.rec.Dir, user)
 	if err != nil {
 		return err
 	}
 	if l.certs.Enabled() {
-		l.certs.Install(ctx, in.rec.certRecipient())
+		l.certs.Install(ctx, inst.rec.certRecipient())
 	}
 	spec := process.Spec{User: user, Dir: cmp.Or(t.Dir, f.Work)}
 	home := f.Work
 	if user != nil {
 		home = user.Home
 	}
-	spec.Env = l.environment(in.rec, home, f.Temp)
+	spec.Env = l.environment(inst.rec, home, f.Temp)
 	for _, arg := range t.Command {
-		spec.Args = append(spec.Args, expand(arg, spec.Env))
+		spec.Args = append(spec.Args, expandVars(arg, spec.Env))
 	}
-	if spec.Path, err = l.executablePath(ctx, in.rec, spec); err != nil {
+	if spec.Path, err = l.executablePath(ctx, inst.rec, spec); err != nil {
 		return err
 	}
-	if spec.Output, err = in.output.Open(); err != nil {
+	if spec.Output, err = inst.output.Open(); err != nil {
 		return err
 	}
 	defer spec.Output.Close() // the host never writes to it
-	if in.proc, err = process.Start(in.rec.ID, spec); err != nil {
+	if inst.proc, err = process.Start(inst.rec.ID, spec); err != nil {
 		return err
 	}
-	in.rec.Pid, in.rec.Start = in.proc.ID()
-	if err := l.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
-		killErr := in.proc.Kill() // an unrecorded process must not keep running
-		_, reapErr := in.proc.Reap(l.cfg.Timing.KillTimeout)
+	inst.rec.Pid, inst.rec.Start = inst.proc.ID()
+	if err := l.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
+		killErr := inst.proc.Kill() // an unrecorded process must not keep running
+		_, reapErr := inst.proc.Reap(l.cfg.Timing.KillTimeout)
 		return errors.Join(err, killErr, reapErr)
 	}
 	return nil
@@ -177,7 +177,7 @@ func (l *launcher) environment(r instanceRecord, home, tmp string) map[string]st
 		envRestartGeneration: strconv.Itoa(int(a.RestartGeneration)),
 		envToken:             a.Token,
 		process.EnvInstance:  r.ID,
-		process.EnvHost:      l.marker,
+		process.EnvHost:      l.hostID,
 	})
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {
@@ -192,8 +192,8 @@ func (l *launcher) environment(r instanceRecord, home, tmp string) map[string]st
 	return env
 }
 
-// removeOrphanedFiles deletes the directories and logs of instances that are not in known.
-func (l *launcher) removeOrphanedFiles(known map[string]bool) error {
+// removeOrphanedFiles deletes the directories and logs of instances that are not in knownIDs.
+func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
 	var errs []error
 	for _, dir := range []string{l.dir.Path(dirWork), l.dir.Path(dirLogs), l.cfg.UserDir} {
 		entries, err := os.ReadDir(dir)
@@ -202,7 +202,7 @@ func (l *launcher) removeOrphanedFiles(known map[string]bool) error {
 			continue
 		}
 		for _, e := range entries {
-			if id, _, _ := strings.Cut(e.Name(), "."); !known[id] {
+			if id, _, _ := strings.Cut(e.Name(), "."); !knownIDs[id] {
 				errs = append(errs, removeTree(filepath.Join(dir, e.Name())))
 			}
 		}

@@ -30,12 +30,12 @@ func TestLaunch_SetsCleanEnvironment(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.Env)
 	tmpl.Env = map[string]string{"GREETING": "hi", "FAIRLEAD_SERVICE": "forged", "PORT": "1"}
 	r.assign(t, tmpl)
-	in := r.awaitLive(t)
-	got := get(t, in.GetAddress(), "/")
-	port := in.GetAddress()[strings.LastIndexByte(in.GetAddress(), ':')+1:]
+	inst := r.awaitLive(t)
+	got := get(t, inst.GetAddress(), "/")
+	port := inst.GetAddress()[strings.LastIndexByte(inst.GetAddress(), ':')+1:]
 	for _, want := range []string{
 		"GREETING=hi\n", "PORT=" + port + "\n", "FAIRLEAD_SERVICE=hello\n", "FAIRLEAD_REVISION=hello-00001\n",
-		"FAIRLEAD_INSTANCE=" + in.GetId() + "\n", "PATH=", "HOME=" + r.dir, "TMPDIR=" + r.dir, "LANG=", "cwd=" + r.dir,
+		"FAIRLEAD_INSTANCE=" + inst.GetId() + "\n", "PATH=", "HOME=" + r.dir, "TMPDIR=" + r.dir, "LANG=", "cwd=" + r.dir,
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
@@ -51,11 +51,11 @@ func TestLaunch_UsesAndPreservesWorkingDirectory(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.Env)
 	tmpl.Dir = t.TempDir()
 	r.assign(t, tmpl)
-	in := r.awaitLive(t)
-	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "cwd="+tmpl.Dir+"\n") {
+	inst := r.awaitLive(t)
+	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "cwd="+tmpl.Dir+"\n") {
 		t.Errorf("wrong working directory: %s", got)
 	}
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -77,8 +77,8 @@ func TestReadiness_ReportsWrongListenAddress(t *testing.T) {
 		t.Run(string(program), func(t *testing.T) {
 			r := startHost(t)
 			r.assign(t, hosttest.TemplateOf(program))
-			if in := r.awaitDetail(t, want); in.GetState() != "starting" {
-				t.Errorf("state = %s, want starting", in.GetState())
+			if inst := r.awaitDetail(t, want); inst.GetState() != "starting" {
+				t.Errorf("state = %s, want starting", inst.GetState())
 			}
 		})
 	}
@@ -89,8 +89,8 @@ func TestReadiness_RequiresReadyPath(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.ReadyPath = "/unready"
 	r.assign(t, tmpl)
-	if in := r.awaitDetail(t, "ready path /unready returned 503"); in.GetState() != "starting" {
-		t.Errorf("state = %s, want starting", in.GetState())
+	if inst := r.awaitDetail(t, "ready path /unready returned 503"); inst.GetState() != "starting" {
+		t.Errorf("state = %s, want starting", inst.GetState())
 	}
 }
 
@@ -98,15 +98,15 @@ func TestReadiness_AcceptsChildProcessSocket(t *testing.T) {
 	r := startHost(t)
 	inner := hosttest.TemplateOf(hosttest.Serves).Command
 	r.assign(t, service.Template{Command: []string{"sh", "-c", strings.Join(inner[:3], " ") + ` "$PORT"; true`}})
-	in := r.awaitLive(t)
-	if got := get(t, in.GetAddress(), "/"); strings.Contains(got, fmt.Sprintf("from %d\n", in.GetPid())) {
+	inst := r.awaitLive(t)
+	if got := get(t, inst.GetAddress(), "/"); strings.Contains(got, fmt.Sprintf("from %d\n", inst.GetPid())) {
 		t.Fatalf("the session leader responded instead of its child: %s", got)
 	}
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	if left := host.InstancePIDs(in.GetId()); len(left) != 0 {
+	if left := host.InstancePIDs(inst.GetId()); len(left) != 0 {
 		t.Errorf("processes %v of the session are left", left)
 	}
 }
@@ -115,30 +115,30 @@ func TestLaunch_RejectsDaemon(t *testing.T) {
 	r := startHost(t)
 	inner := strings.Join(hosttest.TemplateOf(hosttest.Serves).Command[:3], " ")
 	r.assign(t, service.Template{Command: []string{"sh", "-c", `setsid sh -c '` + inner + ` "$PORT" & wait' & sleep 0.5`}})
-	in := r.awaitDetail(t, "detached as a daemon")
-	if in.GetState() == "live" {
+	inst := r.awaitDetail(t, "detached as a daemon")
+	if inst.GetState() == "live" {
 		t.Error("a daemonized instance is reported live")
 	}
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	waitFor(t, "no stray", func() bool { return len(host.InstancePIDs(in.GetId())) == 0 })
+	waitFor(t, "no stray", func() bool { return len(host.InstancePIDs(inst.GetId())) == 0 })
 }
 
 func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.IgnoresSIGTERM))
-	in := r.awaitLive(t)
+	inst := r.awaitLive(t)
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
 	if took := time.Since(started); took < 500*time.Millisecond {
 		t.Errorf("killed after %v, before the kill timeout", took)
 	}
-	if left := append(host.InstancePIDs(in.GetId()), host.Zombies(os.Getpid())...); len(left) != 0 {
+	if left := append(host.InstancePIDs(inst.GetId()), host.Zombies(os.Getpid())...); len(left) != 0 {
 		t.Errorf("processes %v are left", left)
 	}
 }
@@ -147,8 +147,8 @@ func TestRestart_BacksOff(t *testing.T) {
 	r := startHost(t)
 	starts := filepath.Join(t.TempDir(), "starts")
 	r.assign(t, service.Template{Command: []string{"sh", "-c", `date +%s%N >> "$0"; echo fatal error; exit 3`, starts}})
-	in := r.await(t, "fourth process", func(in *pb.InstanceReport) bool {
-		return in.GetRestarts() >= 3 && in.GetState() == "exited"
+	inst := r.await(t, "fourth process", func(inst *pb.InstanceReport) bool {
+		return inst.GetRestarts() >= 3 && inst.GetState() == "exited"
 	})
 	text, err := os.ReadFile(starts)
 	if err != nil {
@@ -165,8 +165,8 @@ func TestRestart_BacksOff(t *testing.T) {
 		}
 		before = at
 	}
-	if in.GetExitStatus() != "exit status 3" || !strings.Contains(strings.Join(in.GetLastLines(), "\n"), "fatal error") {
-		t.Errorf("unexpected exit status %q or last lines %q", in.GetExitStatus(), in.GetLastLines())
+	if inst.GetExitStatus() != "exit status 3" || !strings.Contains(strings.Join(inst.GetLastLines(), "\n"), "fatal error") {
+		t.Errorf("unexpected exit status %q or last lines %q", inst.GetExitStatus(), inst.GetLastLines())
 	}
 	if left := host.Zombies(os.Getpid()); len(left) != 0 {
 		t.Errorf("zombies %v are left", left)
@@ -176,8 +176,8 @@ func TestRestart_BacksOff(t *testing.T) {
 func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Missing))
-	r.await(t, "second try", func(in *pb.InstanceReport) bool {
-		return in.GetState() == "exited" && in.GetRestarts() >= 1 && strings.Contains(in.GetDetail(), "cannot find")
+	r.await(t, "second try", func(inst *pb.InstanceReport) bool {
+		return inst.GetState() == "exited" && inst.GetRestarts() >= 1 && strings.Contains(inst.GetDetail(), "cannot find")
 	})
 }
 
@@ -197,9 +197,9 @@ func TestAssign_StartsSlotsConcurrently(t *testing.T) {
 	wg.Wait()
 	seen := map[string]bool{}
 	waitFor(t, "all instances are live on distinct addresses", func() bool {
-		for _, in := range r.Reports() {
-			if in.GetState() == "live" {
-				seen[in.GetAddress()] = true
+		for _, inst := range r.Reports() {
+			if inst.GetState() == "live" {
+				seen[inst.GetAddress()] = true
 			}
 		}
 		return len(seen) == n
@@ -209,8 +209,8 @@ func TestAssign_StartsSlotsConcurrently(t *testing.T) {
 func TestLogs_SizeIsBounded(t *testing.T) {
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.MaxLogSize = 64 << 10 })
 	r.assign(t, hosttest.TemplateOf(hosttest.FloodsLog))
-	in := r.awaitLive(t)
-	older := filepath.Join(r.dir, "logs", in.GetId()+".log.1")
+	inst := r.awaitLive(t)
+	older := filepath.Join(r.dir, "logs", inst.GetId()+".log.1")
 	waitFor(t, "a rotation", func() bool { _, err := os.Stat(older); return err == nil })
 	for range 3 {
 		old, err := os.Stat(older)
@@ -223,7 +223,7 @@ func TestLogs_SizeIsBounded(t *testing.T) {
 			t.Errorf("rotated file size = %d, %v", st.Size(), err)
 		}
 	}
-	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "hello") {
+	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "hello") {
 		t.Errorf("response = %q, want hello", got)
 	}
 }
@@ -238,8 +238,8 @@ func TestShutdown_StopsInstancesAndKeepsAssignments(t *testing.T) {
 		t.Errorf("processes %v are left", left)
 	}
 	restarted := startHostIn(t, dir, nil)
-	if in := restarted.awaitLive(t); in.GetId() == first.GetId() || in.GetAdopted() {
-		t.Errorf("report = %v, want a new instance", in)
+	if inst := restarted.awaitLive(t); inst.GetId() == first.GetId() || inst.GetAdopted() {
+		t.Errorf("report = %v, want a new instance", inst)
 	}
 }
 
@@ -251,9 +251,9 @@ func TestShutdown_KeepInstancesAllowsAdoption(t *testing.T) {
 	r.shutdown(t)
 	get(t, first.GetAddress(), "/host-is-down")
 	restarted := startHostIn(t, dir, nil)
-	in := restarted.awaitLive(t)
-	if in.GetId() != first.GetId() || in.GetPid() != first.GetPid() || !in.GetAdopted() {
-		t.Errorf("report = %v, want %v adopted", in, first)
+	inst := restarted.awaitLive(t)
+	if inst.GetId() != first.GetId() || inst.GetPid() != first.GetPid() || !inst.GetAdopted() {
+		t.Errorf("report = %v, want %v adopted", inst, first)
 	}
 	restarted.shutdown(t)
 	// The instance is a child of the test process, and the first host no longer reaps it.
@@ -283,17 +283,17 @@ func TestAdopt_InstanceSurvivesHostCrash(t *testing.T) {
 	kill(t, startHostProcess(t, dir)) // kill a second host during startup
 
 	restarted := startHostIn(t, dir, nil)
-	in := restarted.awaitLive(t)
-	if in.GetId() != old.ID || int(in.GetPid()) != old.Pid || !in.GetAdopted() {
-		t.Errorf("report = %v, want %+v adopted", in, old)
+	inst := restarted.awaitLive(t)
+	if inst.GetId() != old.ID || int(inst.GetPid()) != old.Pid || !inst.GetAdopted() {
+		t.Errorf("report = %v, want %+v adopted", inst, old)
 	}
 	if err := syscall.Kill(old.Pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	restarted.await(t, "exit of the adopted instance", func(in *pb.InstanceReport) bool {
-		return in.GetId() == old.ID && in.GetExitStatus() == "unknown (adopted)"
+	restarted.await(t, "exit of the adopted instance", func(inst *pb.InstanceReport) bool {
+		return inst.GetId() == old.ID && inst.GetExitStatus() == "unknown (adopted)"
 	})
-	restarted.await(t, "a new process", func(in *pb.InstanceReport) bool { return in.GetId() != old.ID && in.GetState() == "live" })
+	restarted.await(t, "a new process", func(inst *pb.InstanceReport) bool { return inst.GetId() != old.ID && inst.GetState() == "live" })
 }
 
 func responds(address string) bool {
@@ -312,14 +312,14 @@ func TestReadiness_ReplacesInstanceThatStopsListening(t *testing.T) {
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)
 	get(t, first.GetAddress(), "/close")
-	in := r.awaitDetail(t, fmt.Sprintf("no longer listens on its PORT %d (last seen listening ", portOf(t, first)))
-	if in.GetId() != first.GetId() || in.GetState() != "starting" || in.GetPid() != first.GetPid() {
-		t.Errorf("report = %v, want the same instance, starting", in)
+	inst := r.awaitDetail(t, fmt.Sprintf("no longer listens on its PORT %d (last seen listening ", portOf(t, first)))
+	if inst.GetId() != first.GetId() || inst.GetState() != "starting" || inst.GetPid() != first.GetPid() {
+		t.Errorf("report = %v, want the same instance, starting", inst)
 	}
-	next := r.await(t, "replacement instance", func(in *pb.InstanceReport) bool {
-		return in.GetId() != first.GetId() && in.GetRestarts() == 1 && strings.Contains(in.GetDetail(), "no longer listens on its PORT")
+	next := r.await(t, "replacement instance", func(inst *pb.InstanceReport) bool {
+		return inst.GetId() != first.GetId() && inst.GetRestarts() == 1 && strings.Contains(inst.GetDetail(), "no longer listens on its PORT")
 	})
-	r.await(t, "live replacement", func(in *pb.InstanceReport) bool { return in.GetId() == next.GetId() && in.GetState() == "live" })
+	r.await(t, "live replacement", func(inst *pb.InstanceReport) bool { return inst.GetId() == next.GetId() && inst.GetState() == "live" })
 	waitFor(t, "the old instance exits", func() bool { return len(host.InstancePIDs(first.GetId())) == 0 && len(r.Reports()) == 1 })
 }
 
@@ -332,15 +332,15 @@ func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
-	in := r.awaitDetail(t, fmt.Sprintf("process %d is stopped", pid))
-	if in.GetState() != "starting" || in.GetId() != first.GetId() {
-		t.Errorf("report = %v, want the same instance, starting", in)
+	inst := r.awaitDetail(t, fmt.Sprintf("process %d is stopped", pid))
+	if inst.GetState() != "starting" || inst.GetId() != first.GetId() {
+		t.Errorf("report = %v, want the same instance, starting", inst)
 	}
 	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	if in := r.awaitLive(t); in.GetId() != first.GetId() || in.GetRestarts() != 0 {
-		t.Errorf("%v was replaced by %v", first, in)
+	if inst := r.awaitLive(t); inst.GetId() != first.GetId() || inst.GetRestarts() != 0 {
+		t.Errorf("%v was replaced by %v", first, inst)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestReadiness_FailingPathDoesNotRestart(t *testing.T) {
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)
 	r.awaitDetail(t, "ready path /ready returned 503")
-	if in := r.awaitLive(t); in.GetId() != first.GetId() || in.GetRestarts() != 0 {
-		t.Errorf("%v was replaced by %v", first, in)
+	if inst := r.awaitLive(t); inst.GetId() != first.GetId() || inst.GetRestarts() != 0 {
+		t.Errorf("%v was replaced by %v", first, inst)
 	}
 }

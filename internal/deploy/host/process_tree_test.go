@@ -22,13 +22,13 @@ func TestProcessTree_ReportsExitStatusDespiteChild(t *testing.T) {
 
 func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *fixture, *pb.InstanceReport){
-		"stopped": func(t *testing.T, r *fixture, in *pb.InstanceReport) {
-			if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+		"stopped": func(t *testing.T, r *fixture, inst *pb.InstanceReport) {
+			if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 				t.Fatal(err)
 			}
 		},
-		"killed": func(t *testing.T, _ *fixture, in *pb.InstanceReport) {
-			if err := syscall.Kill(int(in.GetPid()), syscall.SIGKILL); err != nil {
+		"killed": func(t *testing.T, _ *fixture, inst *pb.InstanceReport) {
+			if err := syscall.Kill(int(inst.GetPid()), syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -40,11 +40,11 @@ func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
 			r.assign(t, service.Template{Command: []string{
 				"sh", "-c", `setsid env -i sh -c 'echo $$$$ >` + file + `.new; mv ` + file + `.new ` + file + `; sleep 600; true' & ` + inner + ` "$PORT"; true`,
 			}})
-			in := r.awaitLive(t)
+			inst := r.awaitLive(t)
 			waitFor(t, "the detached process starts", func() bool { _, err := os.Stat(file); return err == nil })
 			hidden := readPID(t, file)
-			waitFor(t, "the host tracks the detached process", func() bool { return r.TracksDescendant(in.GetId(), hidden) })
-			end(t, r, in)
+			waitFor(t, "the host tracks the detached process", func() bool { return r.TracksDescendant(inst.GetId(), hidden) })
+			end(t, r, inst)
 			waitFor(t, "the detached process exits", func() bool { return syscall.Kill(hidden, 0) != nil || host.Exited(hidden) })
 		})
 	}

@@ -18,22 +18,22 @@ if os.fork(): os._exit(0)
 os.setsid()
 if os.fork(): os._exit(0)
 time.sleep(600)`}})
-	in := r.awaitDetail(t, ") detached as a daemon; run it in the foreground")
-	if !strings.Contains(in.GetDetail(), "python3 (pid ") {
-		t.Errorf("detail = %q, want the program's name and PID", in.GetDetail())
+	inst := r.awaitDetail(t, ") detached as a daemon; run it in the foreground")
+	if !strings.Contains(inst.GetDetail(), "python3 (pid ") {
+		t.Errorf("detail = %q, want the program's name and PID", inst.GetDetail())
 	}
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	waitFor(t, "no process", func() bool { return len(host.InstancePIDs(in.GetId())) == 0 }) // SIGKILL can be slow on a busy machine
+	waitFor(t, "no process", func() bool { return len(host.InstancePIDs(inst.GetId())) == 0 }) // SIGKILL can be slow on a busy machine
 }
 
 func TestLaunch_FindsCommandInPATH(t *testing.T) {
 	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
-	in := r.awaitLive(t)
-	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "Directory listing") || strings.Contains(got, "<li>") {
+	inst := r.awaitLive(t)
+	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "Directory listing") || strings.Contains(got, "<li>") {
 		t.Errorf("the working directory is not empty: %s", got)
 	}
 }

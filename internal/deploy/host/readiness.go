@@ -17,43 +17,43 @@ import (
 const (
 	initialCheckInterval     = 10 * time.Millisecond  // increases after each failed check
 	maxStartingCheckInterval = 250 * time.Millisecond // applies while the instance is not live
-	deepCheckInterval        = time.Second            // between searches for why it is not listening
+	diagnosisInterval        = time.Second            // between searches for why it is not listening
 	readyPathTimeout         = time.Second
 	reportedLogLines         = 8
 )
 
-// checkResult is the result of one readiness check.
-type checkResult struct {
+// readinessResult is the result of one readiness check.
+type readinessResult struct {
 	process.SocketState
-	live  bool
+	ready bool
 	lines []string // the end of the instance's output, if it was read
 }
 
 // runReadinessChecks checks an instance periodically until it exits or the host stops.
-func (sv *supervisor) runReadinessChecks(in *instance) {
-	wait, nextDeep := initialCheckInterval, time.Now().Add(deepCheckInterval/2)
-	for scheduled := false; ; {
-		deep := time.Now().After(nextDeep)
-		if deep {
-			nextDeep = time.Now().Add(deepCheckInterval)
+func (sv *supervisor) runReadinessChecks(inst *instance) {
+	wait, nextDiagnosis := initialCheckInterval, time.Now().Add(diagnosisInterval/2)
+	for periodic := false; ; {
+		diagnose := time.Now().After(nextDiagnosis)
+		if diagnose {
+			nextDiagnosis = time.Now().Add(diagnosisInterval)
 		}
 		sv.mu.Lock()
-		live := in.state == fleet.InstanceLive
+		live := inst.state == fleet.InstanceLive
 		sv.mu.Unlock()
-		live = sv.applyCheck(in, in.check(sv.ctx, deep, live), scheduled)
+		live = sv.applyReadiness(inst, inst.checkReadiness(sv.ctx, diagnose, live), periodic)
 		wait = min(wait*5/4, maxStartingCheckInterval)
 		if live {
 			wait = sv.cfg.Timing.CheckInterval
 		}
 		select {
-		case <-in.done:
+		case <-inst.done:
 		case <-sv.ctx.Done():
-		case <-in.recheck:
-			scheduled = false
+		case <-inst.recheck:
+			periodic = false
 		case <-time.After(wait):
-			scheduled = true
+			periodic = true
 		}
-		if sv.ctx.Err() != nil || isClosed(in.done) {
+		if sv.ctx.Err() != nil || isClosed(inst.done) {
 			return
 		}
 		if live {
@@ -71,17 +71,17 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// check tests whether the instance listens on its port and passes its HTTP readiness check. With
-// deep, or if it was ready before (wasLive), a slower search explains why it is not listening.
-func (in *instance) check(ctx context.Context, deep, wasLive bool) checkResult {
-	r := checkResult{SocketState: in.proc.Inspect(in.addr, deep || wasLive)}
-	if !r.Listening() && deep {
-		r.lines = in.output.LastLines(reportedLogLines)
+// checkReadiness tests whether the instance listens on its port and passes its HTTP readiness check.
+// If diagnose or wasLive is set, it also searches for the reason why the instance is not listening.
+func (inst *instance) checkReadiness(ctx context.Context, diagnose, wasLive bool) readinessResult {
+	r := readinessResult{SocketState: inst.proc.CheckListening(inst.addr, diagnose || wasLive)}
+	if !r.Listening() && diagnose {
+		r.lines = inst.output.LastLines(reportedLogLines)
 	}
-	r.live = r.Listening() && !r.Stopped
-	if path := in.rec.Assignment.Template.ReadyPath; r.live && path != "" {
-		if r.Detail = checkReadyPath(ctx, in.addr, path); r.Detail != "" {
-			r.live, r.lines = false, in.output.LastLines(reportedLogLines)
+	r.ready = r.Listening() && !r.Suspended
+	if path := inst.rec.Assignment.Template.ReadyPath; r.ready && path != "" {
+		if r.Detail = checkReadyPath(ctx, inst.addr, path); r.Detail != "" {
+			r.ready, r.lines = false, inst.output.LastLines(reportedLogLines)
 		}
 	}
 	return r
@@ -113,63 +113,62 @@ func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) strin
 	return ""
 }
 
-// applyCheck updates the instance's state from a readiness check. scheduled means that a timer
-// started the check. Only such a check lets gateways retry an instance that refused their
-// connections, which avoids a tight loop of failures.
-func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (live bool) {
-	if s.live && !in.rec.Offered {
-		in.rec.Offered = true // recorded before any gateway can hold credits
-		if err := sv.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
-			sv.log.Error("cannot record that an instance was offered to gateways", "instance", in.rec.ID, "error", err)
+// applyReadiness updates the instance's state from a readiness check. periodic is true if a timer
+// started the check. settled means that the instance is ready or stopping, so checks can slow down.
+func (sv *supervisor) applyReadiness(inst *instance, result readinessResult, periodic bool) (settled bool) {
+	if result.ready && !inst.rec.Offered {
+		inst.rec.Offered = true // recorded before any gateway can hold credits
+		if err := sv.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
+			sv.log.Error("cannot record that an instance was offered to gateways", "instance", inst.rec.ID, "error", err)
 		}
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	old := in.state
+	old := inst.state
 	switch {
-	case in.retiring || !in.running():
+	case inst.stopping || !inst.running():
 		return true // the result no longer matters, so use the slow interval
-	case s.live && old != fleet.InstanceLive:
-		in.state, in.detail, in.lastLines, in.liveSince = fleet.InstanceLive, "", nil, time.Now()
-		in.wasLive = true
-		sv.credits.Offer(in.rec.ID)
-	case s.live && scheduled:
-		sv.credits.Confirm(in.rec.ID)
-	case !s.live && old == fleet.InstanceLive:
-		in.lastLiveFor = in.liveFor()
-		in.state, in.liveSince = fleet.InstanceStarting, time.Time{}
+	case result.ready && old != fleet.InstanceLive:
+		inst.state, inst.detail, inst.lastLines, inst.liveSince = fleet.InstanceLive, "", nil, time.Now()
+		inst.wasLive = true
+		sv.credits.Offer(inst.rec.ID)
+	case result.ready && periodic:
+		// Doing this for a check that a refused connection triggered would retry in a tight loop.
+		sv.credits.ConfirmReady(inst.rec.ID)
+	case !result.ready && old == fleet.InstanceLive:
+		inst.lastLiveFor = inst.liveFor()
+		inst.state, inst.liveSince = fleet.InstanceStarting, time.Time{}
 	}
-	s = in.trackListenerLocked(s, sv.cfg.Timing.NotListeningTimeout)
-	changed := in.state != old || in.listenerLost
-	if !s.live && s.Detail != "" && s.Detail != in.detail {
-		in.detail, changed = s.Detail, true
+	result = inst.trackListenerLocked(result, sv.cfg.Timing.NotListeningTimeout)
+	changed := inst.state != old || inst.listenerLost
+	if !result.ready && result.Detail != "" && result.Detail != inst.detail {
+		inst.detail, changed = result.Detail, true
 	}
-	if s.lines != nil && !slices.Equal(s.lines, in.lastLines) {
-		in.lastLines, changed = s.lines, true
+	if result.lines != nil && !slices.Equal(result.lines, inst.lastLines) {
+		inst.lastLines, changed = result.lines, true
 	}
 	if changed {
-		sv.pending.markChangedLocked(in)
-		if slot := sv.slots[in.slot()]; slot != nil {
-			slot.notify()
+		sv.pending.markChangedLocked(inst)
+		if slot := sv.slots[inst.slotID()]; slot != nil {
+			slot.wakeSupervisor()
 		}
 	}
-	return s.live
+	return result.ready
 }
 
-// trackListenerLocked marks a once-ready instance for replacement if its port has been closed for
-// timeout, and returns s with an explanation added. A failing HTTP readiness check does not count: a
-// shared dependency may be down, and restarting would not help.
-func (in *instance) trackListenerLocked(s checkResult, timeout time.Duration) checkResult {
+// trackListenerLocked marks a previously ready instance for replacement once its port has been closed
+// for timeout. It returns result, adding to its Detail how long the port has been closed.
+func (inst *instance) trackListenerLocked(result readinessResult, timeout time.Duration) readinessResult {
 	switch {
-	case s.Listening():
-		in.lastListening, in.listenerLost = time.Now(), false
-	case in.wasLive && !s.Unknown:
-		elapsed := time.Since(in.lastListening)
-		detail := fmt.Sprintf("no longer listens on its PORT %d (last seen listening %.0fs ago)", in.rec.Port, elapsed.Seconds())
-		if s.Detail != "" && s.Detail != process.NotListening(in.rec.Port) {
-			detail += "; " + s.Detail
+	case result.Listening(): // even if the HTTP check fails: a restart would not fix a broken dependency
+		inst.lastListening, inst.listenerLost = time.Now(), false
+	case inst.wasLive && !result.Unknown:
+		elapsed := time.Since(inst.lastListening)
+		detail := fmt.Sprintf("no longer listens on its PORT %d (last seen listening %.0fs ago)", inst.rec.Port, elapsed.Seconds())
+		if result.Detail != "" && result.Detail != process.NotListeningMessage(inst.rec.Port) {
+			detail += "; " + result.Detail
 		}
-		s.Detail, in.listenerLost = detail, elapsed >= timeout
+		result.Detail, inst.listenerLost = detail, elapsed >= timeout
 	}
-	return s
+	return result
 }

@@ -27,14 +27,14 @@ const (
 	dirIdentities = "identities"
 	fileFence     = "fence.json"
 	fileRelays    = "relays.json"
-	fileMarker    = "marker.json"
+	fileHostID    = "marker.json"
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
 	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirWork, dirArtifacts)
 }
 
-// slotRecord is the on-disk form of a slot: an assignment to keep one instance running.
+// slotRecord is the state of a slot that is saved to disk.
 type slotRecord struct {
 	Assignment service.Assignment `json:"assignment"`
 	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
@@ -45,8 +45,8 @@ type slotRecord struct {
 }
 
 // Check returns an error if the record does not match its file name.
-func (r slotRecord) Check(name string) error {
-	if r.Assignment.Slot != name {
+func (r slotRecord) Check(fileName string) error {
+	if r.Assignment.Slot != fileName {
 		return fmt.Errorf("record belongs to another slot, %q", r.Assignment.Slot)
 	}
 	return nil
@@ -69,8 +69,8 @@ type instanceRecord struct {
 }
 
 // Check returns an error if the record does not match its file name or has an invalid slot.
-func (r instanceRecord) Check(name string) error {
-	if r.ID != name || !statedir.SafeName.MatchString(r.Assignment.Slot) {
+func (r instanceRecord) Check(fileName string) error {
+	if r.ID != fileName || !statedir.SafeName.MatchString(r.Assignment.Slot) {
 		return fmt.Errorf("record has unexpected instance ID %q or invalid slot %q", r.ID, r.Assignment.Slot)
 	}
 	return nil
@@ -80,32 +80,32 @@ func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
 
 func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }
 
-// markerRecord stores the random ID by which a host recognizes its own processes.
-type markerRecord struct {
-	Marker string `json:"marker"`
+// hostIDRecord stores the random ID by which a host recognizes its own processes.
+type hostIDRecord struct {
+	HostID string `json:"marker"`
 }
 
-// loadMarker returns the state directory's random ID, which every instance has in its environment.
-// If the record is lost, the ID is recovered from a running instance or generated again.
-func loadMarker(dir *statedir.Dir) (string, error) {
-	m, err := statedir.ReadOrReset[markerRecord](dir, fileMarker)
-	if err != nil || statedir.SafeName.MatchString(m.Marker) {
-		return m.Marker, err
+// loadHostID returns the random ID that the host sets in its instances' environments to recognize
+// them. If the ID is not on disk, it is recovered from a running instance or generated.
+func loadHostID(dir *statedir.Dir) (string, error) {
+	m, err := statedir.ReadOrReset[hostIDRecord](dir, fileHostID)
+	if err != nil || statedir.SafeName.MatchString(m.HostID) {
+		return m.HostID, err
 	}
-	m.Marker = newID(time.Now())
+	m.HostID = newID(time.Now())
 	running, _ := process.Discover() // on failure there is nothing to recover from
 	for _, p := range running {
-		id, marker := p.Env[process.EnvInstance], p.Env[process.EnvHost]
+		id, hostID := p.Env[process.EnvInstance], p.Env[process.EnvHost]
 		// An instance's record is written before its process starts, but may be corrupt by now.
 		file := dir.Path(instanceFile(id))
-		if statedir.SafeName.MatchString(id) && statedir.SafeName.MatchString(marker) &&
+		if statedir.SafeName.MatchString(id) && statedir.SafeName.MatchString(hostID) &&
 			(exists(file) || exists(file+statedir.CorruptExt)) {
 			dir.Log.Warn("recovered the state directory's ID from a running instance", "dir", dir.Root)
-			m.Marker = marker
+			m.HostID = hostID
 			break
 		}
 	}
-	return m.Marker, dir.WriteTwice(fileMarker, m)
+	return m.HostID, dir.WriteWithBackup(fileHostID, m)
 }
 
 func exists(path string) bool {

@@ -17,34 +17,32 @@ import (
 // recovery reconstructs corrupt slot and instance records at startup, from the remaining records
 // and the environments of running processes. Its Locked methods need the supervisor's lock.
 type recovery struct {
-	log           *slog.Logger
-	dir           *statedir.Dir
-	boot, userDir string
-	records       map[string]instanceRecord // intact records by instance ID
-	leaders       map[string]process.Found  // main processes by instance ID
-	slots         map[string]*slot
-	corruptSlots  map[string]bool
-	adoptLocked   func(instanceRecord) (in *instance, running bool)
+	log             *slog.Logger
+	dir             *statedir.Dir
+	bootID, userDir string
+	records         map[string]instanceRecord          // intact records by instance ID
+	mainProcs       map[string]process.InstanceProcess // main processes by instance ID
+	slots           map[string]*slot
+	corruptSlots    map[string]bool
+	adoptLocked     func(instanceRecord) (inst *instance, running bool)
 }
 
-// findMainProcesses returns the main process of each instance, by instance ID, on the host whose ID
-// is marker. The main process is the instance's oldest session leader.
-func findMainProcesses(marker string) (map[string]process.Found, error) {
+// findMainProcesses returns the main process of each of a host's instances, by instance ID. The main
+// process is the instance's oldest Unix session leader.
+func findMainProcesses(hostID string) (map[string]process.InstanceProcess, error) {
 	all, err := process.Discover()
-	leaders := map[string]process.Found{}
+	mainProcs := map[string]process.InstanceProcess{}
 	for _, p := range slices.Backward(all) {
 		id := p.Env[process.EnvInstance]
-		if p.SessionLeader && p.Env[process.EnvHost] == marker && statedir.SafeName.MatchString(id) {
-			leaders[id] = p
+		if p.SessionLeader && p.Env[process.EnvHost] == hostID && statedir.SafeName.MatchString(id) {
+			mainProcs[id] = p
 		}
 	}
-	return leaders, err
+	return mainProcs, err
 }
 
-// rebuildSlotsLocked recreates corrupt slot records from their instances' records or processes, and
-// the missing slot record of any running instance with a valid record. If several instances claim a
-// slot, it copies the assignment with the highest restart generation. If they belong to different
-// revision UIDs, it copies that of the instance that started last.
+// rebuildSlotsLocked restores slots whose files are corrupt or missing. It copies each slot's
+// assignment from the slot's newest instance.
 func (rc *recovery) rebuildSlotsLocked() {
 	found := map[string]slotRecord{} // keyed by slot
 	started := map[string]uint64{}   // start time of the process behind each found record
@@ -60,14 +58,14 @@ func (rc *recovery) rebuildSlotsLocked() {
 		}
 	}
 	for id, r := range rc.records {
-		_, running := rc.leaders[id]
+		_, running := rc.mainProcs[id]
 		if rc.corruptSlots[r.Assignment.Slot] || running {
 			consider(r)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
-		if slot := rc.leaders[id].Env[envSlot]; rc.corruptSlots[slot] && rc.records[id].ID == "" {
-			if r, err := rc.rebuildRecord(id, rc.leaders[id]); err == nil {
+	for _, id := range slices.Sorted(maps.Keys(rc.mainProcs)) {
+		if slot := rc.mainProcs[id].Env[envSlot]; rc.corruptSlots[slot] && rc.records[id].ID == "" {
+			if r, err := rc.rebuildRecord(id, rc.mainProcs[id]); err == nil {
 				consider(r)
 			}
 		}
@@ -84,15 +82,14 @@ func (rc *recovery) rebuildSlotsLocked() {
 	}
 }
 
-// adoptUnrecordedLocked takes over running processes that have no complete record on disk. A process
-// is kept if its slot is still assigned and has room, and is otherwise drained and stopped. rebuilt
-// lists the instances that were kept, and lost lists those that exited in the meantime.
-func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
-	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
+// adoptUnrecordedLocked takes over running instances whose PID is not on disk. It returns those that
+// it kept and those that have just exited. Instances that no slot needs are scheduled to stop.
+func (rc *recovery) adoptUnrecordedLocked() (kept, exited []*instance) {
+	for _, id := range slices.Sorted(maps.Keys(rc.mainProcs)) {
 		if rc.records[id].Pid != 0 {
 			continue // already adopted, or its main process has exited
 		}
-		p := rc.leaders[id]
+		p := rc.mainProcs[id]
 		r, err := rc.rebuildRecord(id, p)
 		s := rc.slots[r.Assignment.Slot]
 		belongs := err == nil && s != nil && len(s.instances) < 2 && s.rec.Assignment.Revision == r.Assignment.Revision &&
@@ -103,36 +100,35 @@ func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
 			s = newSlot(slotRecord{Assignment: r.Assignment, Stop: &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}})
 			rc.slots[s.id()] = s
 		}
-		switch in, running := rc.adoptLocked(r); {
+		switch inst, running := rc.adoptLocked(r); {
 		case !running:
-			lost = append(lost, in)
+			exited = append(exited, inst)
 		case belongs:
-			rebuilt = append(rebuilt, in)
+			kept = append(kept, inst)
 		}
 	}
-	return rebuilt, lost
+	return kept, exited
 }
 
 // saveRebuilt persists rebuilt instance records. Errors are only logged, because the next startup can
 // rebuild them again.
 func (rc *recovery) saveRebuilt(list []*instance) {
-	for _, in := range list {
-		if err := rc.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
-			rc.log.Error("cannot save a rebuilt instance record", "instance", in.rec.ID, "error", err)
+	for _, inst := range list {
+		if err := rc.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
+			rc.log.Error("cannot save a rebuilt instance record", "instance", inst.rec.ID, "error", err)
 		}
 	}
 }
 
-// rebuildRecord reconstructs an instance's record from the environment of its process p, assuming
-// that gateways know about the instance. Other settings are copied from another record of the same
-// revision or, failing that, inferred. On error, it returns a partial record.
-func (rc *recovery) rebuildRecord(id string, p process.Found) (instanceRecord, error) {
-	r := instanceRecord{ID: id, Boot: rc.boot, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
+// rebuildRecord reconstructs an instance's record from its running process. On error, it returns a
+// partial record.
+func (rc *recovery) rebuildRecord(id string, p process.InstanceProcess) (instanceRecord, error) {
+	r := instanceRecord{ID: id, Boot: rc.bootID, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
 	if stored, ok := rc.records[id]; ok {
 		stored.Pid, stored.Start = p.PID, p.Start
 		return stored, nil
 	}
-	env := p.Env
+	env := p.Env // it does not show whether gateways know the instance, so Offered assumes that they do
 	r.Port, _ = strconv.Atoi(env[envPort])
 	generation, _ := strconv.ParseInt(env[envRestartGeneration], 10, 32)
 	r.Assignment = service.Assignment{
@@ -157,18 +153,18 @@ func (rc *recovery) rebuildRecord(id string, p process.Found) (instanceRecord, e
 	return r, nil
 }
 
-// findAssignment returns a stored assignment of a's revision, preferring that of the same slot.
-func (rc *recovery) findAssignment(a service.Assignment) (service.Assignment, bool) {
-	if s := rc.slots[a.Slot]; s != nil && s.rec.Assignment.Revision == a.Revision && sameRevisionUID(a, s.rec.Assignment) {
+// findAssignment returns a stored assignment with target's revision, preferably for the same slot.
+func (rc *recovery) findAssignment(target service.Assignment) (service.Assignment, bool) {
+	if s := rc.slots[target.Slot]; s != nil && s.rec.Assignment.Revision == target.Revision && sameRevisionUID(target, s.rec.Assignment) {
 		return s.rec.Assignment, true
 	}
 	for _, s := range rc.slots {
-		if o := s.rec.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameRevisionUID(a, o) {
+		if o := s.rec.Assignment; o.Service == target.Service && o.Revision == target.Revision && sameRevisionUID(target, o) {
 			return o, true
 		}
 	}
 	for _, r := range rc.records {
-		if o := r.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameRevisionUID(a, o) {
+		if o := r.Assignment; o.Service == target.Service && o.Revision == target.Revision && sameRevisionUID(target, o) {
 			return o, true
 		}
 	}
@@ -177,7 +173,7 @@ func (rc *recovery) findAssignment(a service.Assignment) (service.Assignment, bo
 
 // inferTemplate reconstructs a running process's command, environment and directory, so that the host
 // can restart it even before the control plane resends those settings.
-func inferTemplate(p process.Found, r instanceRecord) service.Template {
+func inferTemplate(p process.InstanceProcess, r instanceRecord) service.Template {
 	t := service.Template{Env: map[string]string{}}
 	args, dir := p.Command()
 	for _, arg := range args {

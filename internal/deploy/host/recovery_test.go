@@ -92,18 +92,18 @@ func TestRecovery_CorruptRecordKeepsInstanceRunning(t *testing.T) {
 			dir, old := killedHost(t)
 			damage(t, filepath.Join(dir, "instances", old.GetId()+".json"), filepath.Join(dir, "slots", old.GetSlot()+".json"))
 			r := startHostIn(t, dir, nil)
-			in := r.awaitLive(t)
-			if in.GetId() != old.GetId() || in.GetPid() != old.GetPid() || !in.GetAdopted() || len(r.Reports()) != 1 {
+			inst := r.awaitLive(t)
+			if inst.GetId() != old.GetId() || inst.GetPid() != old.GetPid() || !inst.GetAdopted() || len(r.Reports()) != 1 {
 				t.Fatalf("reports = %v, want %v adopted", r.Reports(), old)
 			}
-			if records := host.InstanceRecords(dir); len(records) != 1 || records[0].Pid != int(old.GetPid()) || records[0].Port != portOf(t, in) {
+			if records := host.InstanceRecords(dir); len(records) != 1 || records[0].Pid != int(old.GetPid()) || records[0].Port != portOf(t, inst) {
 				t.Errorf("wrong records after recovery: %+v", records)
 			}
 			if err := syscall.Kill(int(old.GetPid()), syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
-			r.await(t, "replacement instance", func(in *pb.InstanceReport) bool {
-				return in.GetId() != old.GetId() && in.GetState() == "live" && in.GetSlot() == old.GetSlot()
+			r.await(t, "replacement instance", func(inst *pb.InstanceReport) bool {
+				return inst.GetId() != old.GetId() && inst.GetState() == "live" && inst.GetSlot() == old.GetSlot()
 			})
 		})
 	}
@@ -155,9 +155,9 @@ func copyFile(t *testing.T, from, to string) {
 
 func TestRecovery_KeepsChildOfAdoptedInstance(t *testing.T) {
 	dir, old := killedHost(t)
-	marker := markerOf(t, dir)
+	hostID := markerOf(t, dir)
 	helper := exec.Command("sleep", "600") // a child that started its own session
-	helper.Env = []string{"FAIRLEAD_HOST=" + marker, "FAIRLEAD_INSTANCE=" + old.GetId()}
+	helper.Env = []string{"FAIRLEAD_HOST=" + hostID, "FAIRLEAD_INSTANCE=" + old.GetId()}
 	helper.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := helper.Start(); err != nil {
 		t.Fatal(err)
@@ -175,13 +175,13 @@ func TestRecovery_RestoresCorruptMarker(t *testing.T) {
 	for name, files := range map[string][]string{"once": {"marker.json"}, "twice": {"marker.json", "marker.json.1"}} {
 		t.Run(name, func(t *testing.T) {
 			dir, old := killedHost(t)
-			marker := markerOf(t, dir)
+			hostID := markerOf(t, dir)
 			for _, f := range files {
 				truncateHalf(t, filepath.Join(dir, f))
 			}
 			r := startHostIn(t, dir, nil)
-			if in := r.awaitLive(t); in.GetPid() != old.GetPid() || r.Marker() != marker {
-				t.Errorf("adopted %v, want %v; marker = %s, want %s", in, old, r.Marker(), marker)
+			if inst := r.awaitLive(t); inst.GetPid() != old.GetPid() || r.Marker() != hostID {
+				t.Errorf("adopted %v, want %v; marker = %s, want %s", inst, old, r.Marker(), hostID)
 			}
 			if _, err := os.Stat(filepath.Join(dir, "marker.json.bad")); err != nil {
 				t.Error(err)

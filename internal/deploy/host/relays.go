@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
-// relayList stores the addresses of relays, which serve endpoints on the control plane's behalf.
+// relayList stores the addresses of relays, which serve views on the control plane's behalf.
 type relayList struct {
 	dir     *statedir.Dir
 	servers []string                 // control-plane addresses for instances
@@ -23,9 +23,8 @@ type relaysRecord struct {
 // maxRelays limits the number of relay addresses passed to an instance.
 const maxRelays = 8
 
-// viewServers returns the addresses from which an instance fetches other services' endpoints. Relays
-// (caching servers) come first, shuffled per instance to spread the load, and then control-plane
-// replicas. New instances can therefore find endpoints during a control-plane outage.
+// viewServers returns the addresses from which an instance fetches views: relays first, then
+// control-plane replicas. Each instance gets its own order of relays, to spread the load.
 func (l *relayList) viewServers(instance string) []string {
 	if len(l.servers) == 0 {
 		return nil
@@ -50,7 +49,7 @@ func relayRank(instance, relay string) uint64 {
 
 // load reads the persisted relay list. A failure is not fatal: instances use the control plane.
 func (l *relayList) load() {
-	copies, err := statedir.ReadTwice[relaysRecord](l.dir, fileRelays)
+	copies, err := statedir.ReadBothCopies[relaysRecord](l.dir, fileRelays)
 	switch {
 	case err != nil:
 		l.dir.Log.Warn("cannot read the cached relay list; waiting for the control plane to resend it", "record", l.dir.Path(fileRelays), "error", err)
@@ -67,7 +66,7 @@ func (l *relayList) update(relays []string) {
 		return
 	}
 	l.relays.Store(&relays)
-	if err := l.dir.WriteTwice(fileRelays, relaysRecord{relays}); err != nil {
+	if err := l.dir.WriteWithBackup(fileRelays, relaysRecord{relays}); err != nil {
 		l.dir.Log.Warn("cannot save the relay list; it will be lost if the host restarts", "error", err)
 	}
 }

@@ -16,23 +16,23 @@ import (
 
 // pendingReport tracks the instance changes and removals that the leader has not been sent yet.
 type pendingReport struct {
-	dirty   map[string]bool // instance IDs
+	changed map[string]bool // instance IDs
 	removed map[string]bool // instance IDs
 	ready   chan struct{}
 }
 
 func newPendingReport() pendingReport {
-	return pendingReport{dirty: map[string]bool{}, removed: map[string]bool{}, ready: make(chan struct{}, 1)}
+	return pendingReport{changed: map[string]bool{}, removed: map[string]bool{}, ready: make(chan struct{}, 1)}
 }
 
-func (o *pendingReport) markChangedLocked(in *instance) {
-	o.dirty[in.rec.ID] = true
+func (o *pendingReport) markChangedLocked(inst *instance) {
+	o.changed[inst.rec.ID] = true
 	notify.Signal(o.ready)
 }
 
-func (o *pendingReport) markRemovedLocked(in *instance) {
-	delete(o.dirty, in.rec.ID)
-	o.removed[in.rec.ID] = true
+func (o *pendingReport) markRemovedLocked(inst *instance) {
+	delete(o.changed, inst.rec.ID)
+	o.removed[inst.rec.ID] = true
 	notify.Signal(o.ready)
 }
 
@@ -40,62 +40,62 @@ func (o *pendingReport) markRemovedLocked(in *instance) {
 func (sv *supervisor) fullReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	clear(sv.pending.dirty)
+	clear(sv.pending.changed)
 	clear(sv.pending.removed)
 	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(sv.slots))}
 	for _, id := range slices.Sorted(maps.Keys(sv.instances)) {
-		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.Unavailable(id)))
+		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.HeldByDisconnected(id)))
 	}
 	return r
 }
 
-// nextReport returns the changes since the last report, or nil if there are none.
-func (sv *supervisor) nextReport() *pb.HostReport {
+// deltaReport returns the changes since the last report, or nil if there are none.
+func (sv *supervisor) deltaReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if len(sv.pending.dirty)+len(sv.pending.removed) == 0 {
+	if len(sv.pending.changed)+len(sv.pending.removed) == 0 {
 		return nil
 	}
 	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(sv.pending.removed))}
-	for _, id := range slices.Sorted(maps.Keys(sv.pending.dirty)) {
-		if in := sv.instances[id]; in != nil {
-			r.Instances = append(r.Instances, instanceReport(in, sv.credits.Unavailable(id)))
+	for _, id := range slices.Sorted(maps.Keys(sv.pending.changed)) {
+		if inst := sv.instances[id]; inst != nil {
+			r.Instances = append(r.Instances, instanceReport(inst, sv.credits.HeldByDisconnected(id)))
 		}
 	}
-	clear(sv.pending.dirty)
+	clear(sv.pending.changed)
 	clear(sv.pending.removed)
 	return r
 }
 
-// instanceReport encodes an instance's state for the leader. unavailable is how much of its capacity
-// each disconnected gateway may still hold.
-func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport {
-	a := in.rec.Assignment
+// instanceReport encodes an instance's state for the leader. strandedCredits counts the credits that
+// each disconnected gateway may hold.
+func instanceReport(inst *instance, strandedCredits map[string]int) *pb.InstanceReport {
+	a := inst.rec.Assignment
 	r := &pb.InstanceReport{
-		Id: in.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, State: string(in.state),
-		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), RestartGeneration: a.RestartGeneration,
-		Detail: in.detail, ExitStatus: in.exitStatus, Adopted: in.adopted, HostError: in.hostError,
+		Id: inst.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, State: string(inst.state),
+		Pid: int32(inst.rec.Pid), Restarts: int32(inst.rec.Restarts), RestartGeneration: a.RestartGeneration,
+		Detail: inst.detail, ExitStatus: inst.exitStatus, Adopted: inst.adopted, HostError: inst.hostError,
 	}
-	for _, gateway := range slices.Sorted(maps.Keys(unavailable)) {
-		r.StrandedCredits = append(r.StrandedCredits, &pb.StrandedCredits{Gateway: gateway, Credits: int32(unavailable[gateway])})
+	for _, gateway := range slices.Sorted(maps.Keys(strandedCredits)) {
+		r.StrandedCredits = append(r.StrandedCredits, &pb.StrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})
 	}
-	r.AssignmentToken = in.token()
-	r.SelfReport = wire.SelfReportProto(in.selfReport)
-	if in.previousExit != "" {
-		r.PreviousExit = service.ExitText(in.previousExit, in.previousLines)
+	r.AssignmentToken = inst.assignmentToken()
+	r.SelfReport = wire.SelfReportProto(inst.selfReport)
+	if inst.previousExit != "" {
+		r.PreviousExit = service.ExitText(inst.previousExit, inst.previousLines)
 	}
-	if in.running() {
-		r.Detail = service.DetailWithPreviousExit(in.detail, in.previousExit)
+	if inst.running() {
+		r.Detail = service.DetailWithPreviousExit(inst.detail, inst.previousExit)
 	}
 	// The detail can quote a status line or process name. Invalid UTF-8 would fail the whole report.
 	r.Detail = strings.ToValidUTF8(r.Detail, "?")
-	if in.rec.Port != 0 {
-		r.Address = in.addr.String()
+	if inst.rec.Port != 0 {
+		r.Address = inst.addr.String()
 	}
-	if in.state == fleet.InstanceLive {
-		r.LiveFor = durationpb.New(in.liveFor())
+	if inst.state == fleet.InstanceLive {
+		r.LiveFor = durationpb.New(inst.liveFor())
 	} else {
-		r.LastLines = in.lastLines
+		r.LastLines = inst.lastLines
 	}
 	return r
 }
@@ -103,13 +103,13 @@ func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport
 // reportPending returns a channel that is signaled when there are changes to send to the leader.
 func (sv *supervisor) reportPending() <-chan struct{} { return sv.pending.ready }
 
-// reportAll makes the next report to the leader include every running instance, changed or not.
-func (sv *supervisor) reportAll() {
+// markAllChanged makes the next report to the leader include every running instance.
+func (sv *supervisor) markAllChanged() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	for _, in := range sv.instances {
-		if in.running() {
-			sv.pending.markChangedLocked(in)
+	for _, inst := range sv.instances {
+		if inst.running() {
+			sv.pending.markChangedLocked(inst)
 		}
 	}
 }
@@ -124,8 +124,8 @@ func (sv *supervisor) removalsReported() bool {
 func (sv *supervisor) SelfReport(id string) fleet.SelfReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if in := sv.instances[id]; in != nil {
-		return in.selfReport
+	if inst := sv.instances[id]; inst != nil {
+		return inst.selfReport
 	}
 	return fleet.SelfReport{}
 }
@@ -133,13 +133,13 @@ func (sv *supervisor) SelfReport(id string) fleet.SelfReport {
 func (sv *supervisor) SetSelfReport(id string, report fleet.SelfReport) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	in := sv.instances[id]
-	if in == nil {
+	inst := sv.instances[id]
+	if inst == nil {
 		return false
 	}
-	if !in.selfReport.Equal(report) {
-		in.selfReport = report
-		sv.pending.markChangedLocked(in)
+	if !inst.selfReport.Equal(report) {
+		inst.selfReport = report
+		sv.pending.markChangedLocked(inst)
 	}
 	return true
 }

@@ -21,9 +21,9 @@ import (
 type selfReportClient struct{ url, token string }
 
 // newSelfReportClient reads the URL and token from the instance's environment.
-func newSelfReportClient(t *testing.T, in *pb.InstanceReport) (v selfReportClient) {
+func newSelfReportClient(t *testing.T, inst *pb.InstanceReport) (v selfReportClient) {
 	t.Helper()
-	for line := range strings.Lines(get(t, in.GetAddress(), "/")) {
+	for line := range strings.Lines(get(t, inst.GetAddress(), "/")) {
 		line = strings.TrimSpace(line)
 		if url, ok := strings.CutPrefix(line, "FAIRLEAD_SELF_URL="); ok {
 			v.url = url
@@ -75,21 +75,21 @@ func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Metrics = reg })
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
-	in := r.awaitLive(t)
-	v := newSelfReportClient(t, in)
-	if !strings.HasPrefix(v.url, "http://127.0.0.1:") || !strings.HasPrefix(v.token, in.GetId()+".") {
+	inst := r.awaitLive(t)
+	v := newSelfReportClient(t, inst)
+	if !strings.HasPrefix(v.url, "http://127.0.0.1:") || !strings.HasPrefix(v.token, inst.GetId()+".") {
 		t.Fatalf("unexpected URL or token: %+v", v)
 	}
 	if status, text := v.do(t, "PUT", `{"ready":false,"dependencies":{"database":{"degraded":0.625,"detail":"slow"},"cache":{"degraded":0}}}`); status != http.StatusNoContent {
 		t.Fatalf("PUT = %d %s, want 204", status, text)
 	}
-	report := r.await(t, "self-report", func(in *pb.InstanceReport) bool { return in.GetSelfReport() != nil }).GetSelfReport()
+	report := r.await(t, "self-report", func(inst *pb.InstanceReport) bool { return inst.GetSelfReport() != nil }).GetSelfReport()
 	if fmt.Sprint(report.GetUnready(), report.GetDraining(), report.GetDependencies()) != fmt.Sprint(true, false, []*pb.DependencyReport{
 		{Name: "cache"}, {Name: "database", Degraded: 625, Detail: "slow"},
 	}) {
 		t.Errorf("unexpected self-report: %v", report)
 	}
-	if _, text := v.do(t, "GET", ""); strings.TrimSpace(text) != `{"instance":"`+in.GetId()+`","ready":false,"draining":false,"dependencies":{"cache":{"degraded":0},"database":{"degraded":0.625,"detail":"slow"}}}` {
+	if _, text := v.do(t, "GET", ""); strings.TrimSpace(text) != `{"instance":"`+inst.GetId()+`","ready":false,"draining":false,"dependencies":{"cache":{"degraded":0},"database":{"degraded":0.625,"detail":"slow"}}}` {
 		t.Errorf("unexpected GET response: %s", text)
 	}
 	forged := selfReportClient{v.url, "01ABC" + v.token[len("01ABC"):]}
@@ -100,7 +100,7 @@ func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
 		reason string
 	}{
 		{forged, `{"ready":true}`, 401, "unknown-token"},
-		{selfReportClient{v.url, in.GetId() + "." + strings.Repeat("0", 32)}, `{"ready":true}`, 401, "unknown-token"},
+		{selfReportClient{v.url, inst.GetId() + "." + strings.Repeat("0", 32)}, `{"ready":true}`, 401, "unknown-token"},
 		{selfReportClient{v.url, ""}, `{"ready":true}`, 401, "unknown-token"},
 		{v, `{"instance":"01ABC","ready":true}`, 403, "identity-mismatch"},
 		{v, `{"dependencies":{"database":{"degraded":1.5}}}`, 400, "out-of-range"},
@@ -118,11 +118,11 @@ func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
 	if r.awaitLive(t).GetSelfReport().String() != report.String() {
 		t.Error("a rejected request changed the self-report")
 	}
-	if status, _ := v.do(t, "PUT", `{"instance":"`+in.GetId()+`"}`); status != http.StatusNoContent {
+	if status, _ := v.do(t, "PUT", `{"instance":"`+inst.GetId()+`"}`); status != http.StatusNoContent {
 		t.Errorf("PUT with the instance's own ID = %d, want 204", status)
 	}
-	r.await(t, "cleared self-report", func(in *pb.InstanceReport) bool { return in.GetSelfReport() == nil })
-	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
+	r.await(t, "cleared self-report", func(inst *pb.InstanceReport) bool { return inst.GetSelfReport() == nil })
+	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -143,5 +143,5 @@ func TestSelfReport_TokenSurvivesHostRestart(t *testing.T) {
 	if status, text := v.do(t, "PUT", `{"draining":true}`); status != http.StatusNoContent {
 		t.Fatalf("PUT after the restart = %d %s, want 204", status, text)
 	}
-	second.await(t, "self-report", func(in *pb.InstanceReport) bool { return in.GetSelfReport().GetDraining() })
+	second.await(t, "self-report", func(inst *pb.InstanceReport) bool { return inst.GetSelfReport().GetDraining() })
 }

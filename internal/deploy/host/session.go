@@ -38,7 +38,7 @@ type session struct {
 	sentFull bool       // the initial report of all instances was sent
 
 	queuesMu sync.Mutex
-	queues   map[string][]*pb.HostCommand // by queueKey; a key is present while its worker runs
+	queues   map[string][]*pb.HostCommand // by commandTarget; a key is present while its worker runs
 }
 
 func (s *session) send(m *pb.AttachRequest) error {
@@ -54,7 +54,7 @@ func (s *session) flushReport() (sent bool, err error) {
 	defer s.reportMu.Unlock()
 	r := s.client.slots.fullReport
 	if s.sentFull {
-		r = s.client.slots.nextReport
+		r = s.client.slots.deltaReport
 	}
 	s.sentFull = true
 	m := r()
@@ -112,7 +112,7 @@ func (s *session) receive(idleTimer *time.Timer) error {
 		idleTimer.Reset(sessionIdleTimeout)
 		switch {
 		case m.GetCommand() != nil:
-			s.enqueue(m.GetCommand())
+			s.enqueueCommand(m.GetCommand())
 		case m.GetGateways() != nil:
 			if err := s.client.applyGateways(m.GetGateways()); err != nil {
 				return err
@@ -127,79 +127,81 @@ func (s *session) receive(idleTimer *time.Timer) error {
 	}
 }
 
-// enqueue schedules a command. Commands for the same slot run in order; others run concurrently.
-func (s *session) enqueue(c *pb.HostCommand) {
-	key := queueKey(c)
+// enqueueCommand runs cmd in the background, after earlier commands with the same [commandTarget].
+func (s *session) enqueueCommand(cmd *pb.HostCommand) {
+	target := commandTarget(cmd)
 	s.queuesMu.Lock()
 	defer s.queuesMu.Unlock()
-	waiting, busy := s.queues[key]
+	waiting, busy := s.queues[target]
 	if busy {
-		s.queues[key] = append(waiting, c)
+		s.queues[target] = append(waiting, cmd)
 		return
 	}
-	s.queues[key] = nil
-	s.work.Go(func() { s.runQueue(key, c) })
+	s.queues[target] = nil
+	s.work.Go(func() { s.runQueue(target, cmd) })
 }
 
-// runQueue executes c and then the commands queued under key, sending each result to the leader.
-func (s *session) runQueue(key string, c *pb.HostCommand) {
-	for c != nil {
-		err := s.client.execute(s.ctx, c)
-		res := &pb.CommandResult{Id: c.GetId()}
+// runQueue executes cmd and then the rest of target's queue, sending each result to the leader.
+func (s *session) runQueue(target string, cmd *pb.HostCommand) {
+	for cmd != nil {
+		err := s.client.execute(s.ctx, cmd)
+		res := &pb.CommandResult{Id: cmd.GetId()}
 		if err != nil {
 			res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
-			s.client.log.Warn("cannot execute a control-plane command", "target", key, "error", err)
+			s.client.log.Warn("cannot execute a control-plane command", "target", target, "error", err)
 		}
 		// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
 		if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
 			s.cancel()
 		}
-		c = s.dequeue(key)
+		cmd = s.dequeueCommand(target)
 	}
 }
 
-func (s *session) dequeue(key string) *pb.HostCommand {
+// dequeueCommand pops the next command for a [commandTarget]. If there is none, it deletes the
+// queue and returns nil.
+func (s *session) dequeueCommand(target string) *pb.HostCommand {
 	s.queuesMu.Lock()
 	defer s.queuesMu.Unlock()
-	waiting := s.queues[key]
+	waiting := s.queues[target]
 	if len(waiting) == 0 {
-		delete(s.queues, key)
+		delete(s.queues, target)
 		return nil
 	}
-	s.queues[key] = waiting[1:]
+	s.queues[target] = waiting[1:]
 	return waiting[0]
 }
 
-// queueKey returns a key shared by commands that must run in order.
-func queueKey(c *pb.HostCommand) string {
+// commandTarget names what cmd acts on, such as "slot web-00007.0". Each target has its own queue.
+func commandTarget(cmd *pb.HostCommand) string {
 	switch {
-	case c.GetAssign() != nil:
-		return "slot " + c.GetAssign().GetSlot()
-	case c.GetStop() != nil:
-		return "slot " + c.GetStop().GetSlot()
-	case c.GetRelease() != nil:
+	case cmd.GetAssign() != nil:
+		return "slot " + cmd.GetAssign().GetSlot()
+	case cmd.GetStop() != nil:
+		return "slot " + cmd.GetStop().GetSlot()
+	case cmd.GetRelease() != nil:
 		return "release"
 	default:
-		return "prepare " + c.GetPrepare().GetRevision()
+		return "prepare " + cmd.GetPrepare().GetRevision()
 	}
 }
 
 // handleLogRequest starts answering a request, or cancels the one that has the same ID.
-func (s *session) handleLogRequest(o *pb.LogRequest) {
-	if cancel, ok := s.logRequests.Load(o.GetId()); ok {
+func (s *session) handleLogRequest(req *pb.LogRequest) {
+	if cancel, ok := s.logRequests.Load(req.GetId()); ok {
 		cancel.(context.CancelFunc)()
 		return
 	}
-	if o.GetCancel() {
+	if req.GetCancel() {
 		return
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
-	s.logRequests.Store(o.GetId(), cancel)
+	s.logRequests.Store(req.GetId(), cancel)
 	s.work.Go(func() {
-		defer s.logRequests.Delete(o.GetId())
+		defer s.logRequests.Delete(req.GetId())
 		defer cancel()
-		if err := s.client.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), o); err != nil && ctx.Err() == nil {
-			s.client.log.Warn("cannot send logs", "service", o.GetService(), "error", err)
+		if err := s.client.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), req); err != nil && ctx.Err() == nil {
+			s.client.log.Warn("cannot send logs", "service", req.GetService(), "error", err)
 		}
 	})
 }

@@ -12,13 +12,13 @@ import (
 func TestSession_SendsReportBeforeCommandResult(t *testing.T) {
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
-	in := r.awaitLive(t)
+	inst := r.awaitLive(t)
 	stop := &pb.HostCommand{
 		Id: "1", Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "n"},
-		Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{Slot: in.GetSlot()}},
+		Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{Slot: inst.GetSlot()}},
 	}
 	sent := r.Execute(stop, stop)
-	if len(sent) < 3 || !sent[0].GetReport().GetFull() || sent[0].GetReport().GetInstances()[0].GetId() != in.GetId() || sent[1].GetResult() == nil {
+	if len(sent) < 3 || !sent[0].GetReport().GetFull() || sent[0].GetReport().GetInstances()[0].GetId() != inst.GetId() || sent[1].GetResult() == nil {
 		t.Fatalf("sent %v, want a full report before the result", sent)
 	}
 	for _, m := range sent[2:] {

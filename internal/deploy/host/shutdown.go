@@ -9,22 +9,22 @@ import (
 // shutdownState tracks a graceful shutdown. The host announces that it is leaving, waits for the
 // control plane to move its instances, stops any that remain, and disconnects.
 type shutdownState struct {
-	leaving  chan struct{}        // closed when shutdown starts
-	released chan service.Release // the leader's latest permission to stop
-	stopped  chan struct{}        // closed when all instances have stopped
-	detached chan struct{}        // closed when the control client has stopped
+	leaving        chan struct{}               // closed when shutdown starts
+	exitPermission chan service.ExitPermission // the leader's latest permission to stop
+	stopped        chan struct{}               // closed when all instances have stopped
+	detached       chan struct{}               // closed when the control client has stopped
 }
 
 func newShutdownState() shutdownState {
 	return shutdownState{
-		leaving: make(chan struct{}), released: make(chan service.Release, 1),
+		leaving: make(chan struct{}), exitPermission: make(chan service.ExitPermission, 1),
 		stopped: make(chan struct{}), detached: make(chan struct{}),
 	}
 }
 
-// leave announces the host's shutdown, so that the leader can move its instances elsewhere. It
-// returns when the leader permits it to stop or becomes unreachable, or after LeaveTimeout.
-func (c *controlClient) leave() {
+// requestEvacuation asks the leader to move this host's instances elsewhere before shutdown. It
+// returns when the leader permits the host to exit or becomes unreachable, or after LeaveTimeout.
+func (c *controlClient) requestEvacuation() {
 	close(c.shutdown.leaving)
 	if c.cfg.LeaveTimeout <= 0 {
 		return
@@ -38,8 +38,8 @@ func (c *controlClient) leave() {
 	tick, timeout := time.Tick(c.cfg.Timing.CheckInterval), time.After(c.cfg.LeaveTimeout)
 	for {
 		select {
-		case r := <-c.shutdown.released:
-			c.logRelease(r, time.Since(started))
+		case r := <-c.shutdown.exitPermission:
+			c.logEvacuationResult(r, time.Since(started))
 			return
 		case <-timeout:
 			c.log.Warn("timed out waiting for instances to move to other hosts; stopping the rest", "waited", c.cfg.LeaveTimeout)
@@ -56,8 +56,8 @@ func (c *controlClient) leave() {
 	}
 }
 
-// logRelease logs whether the leader moved all instances away before letting the host stop.
-func (c *controlClient) logRelease(r service.Release, waited time.Duration) {
+// logEvacuationResult logs whether the leader moved all instances away before letting the host stop.
+func (c *controlClient) logEvacuationResult(r service.ExitPermission, waited time.Duration) {
 	if r.Empty {
 		c.log.Info("all instances have moved off this host", "waited", waited.Round(time.Millisecond))
 		return
@@ -65,15 +65,15 @@ func (c *controlClient) logRelease(r service.Release, waited time.Duration) {
 	c.log.Warn("cannot move instances to other hosts; stopping them", "reason", r.Reason)
 }
 
-// release passes the leader's permission to shut down to the waiting [controlClient.leave] call.
-func (c *controlClient) release(r service.Release) {
+// permitExit passes the leader's permission to shut down to [controlClient.requestEvacuation].
+func (c *controlClient) permitExit(r service.ExitPermission) {
 	select {
-	case <-c.shutdown.released: // replace an earlier release
+	case <-c.shutdown.exitPermission: // replace an earlier permission
 	default:
 	}
 	select {
-	case c.shutdown.released <- r:
-	default: // a concurrent release arrived first
+	case c.shutdown.exitPermission <- r:
+	default: // a concurrent permission arrived first
 	}
 }
 

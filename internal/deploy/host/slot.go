@@ -20,8 +20,8 @@ import (
 type slot struct {
 	rec  slotRecord
 	wake chan struct{}
-	// instances is ordered oldest first. At most two are running. At most one has exited, and is
-	// reported until its successor starts.
+	// instances is ordered oldest first. At most two are running. One that failed stays listed until a
+	// successor is running.
 	instances []*instance
 	backoff   time.Duration // current restart delay
 	notBefore time.Time     // earliest time of the next start
@@ -33,13 +33,13 @@ func (s *slot) id() string { return s.rec.Assignment.Slot }
 
 func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}, 1)} }
 
-func (s *slot) notify() { notify.Signal(s.wake) }
+func (s *slot) wakeSupervisor() { notify.Signal(s.wake) }
 
 // recordExitLocked wakes the slot's goroutine after an instance exits. If the current instance exited
 // unexpectedly, it schedules a restart. liveFor is how long the instance had been ready.
-func (s *slot) recordExitLocked(in *instance, liveFor time.Duration, t Timing) {
-	defer s.notify()
-	if in.retiring || in.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(in.rec.Assignment, s.rec.Assignment) {
+func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing) {
+	defer s.wakeSupervisor()
+	if inst.stopping || inst.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
 		return
 	}
 	s.recordFailureLocked(liveFor, t)
@@ -59,44 +59,44 @@ func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
 // slotAction is the next step in supervising a slot.
 type slotAction struct {
 	start      bool          // launch a new process
-	retire     *instance     // an instance to drain and stop
+	stop       *instance     // an instance to drain and stop
 	drain      time.Duration // time allowed for its requests to finish
 	reason     string        // why it is being stopped
 	remove     *instance     // an exited instance to clean up
 	deleteSlot bool          // the slot is stopped and empty
-	wait       time.Duration // time until the next evaluation; zero waits for notify
+	wait       time.Duration // time until the next evaluation; zero waits until the slot changes
 }
 
-// nextActionLocked returns the slot's next action. If closing is set, the host is shutting down: all
-// instances are stopped, but the slot stays assigned.
-func (s *slot) nextActionLocked(closing bool, now time.Time) slotAction {
-	if closing || s.rec.Stop != nil {
-		return s.stopActionLocked(closing)
+// nextActionLocked returns the slot's next action. If hostStopping is set, all instances are stopped,
+// but the slot stays assigned.
+func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
+	if hostStopping || s.rec.Stop != nil {
+		return s.stopActionLocked(hostStopping)
 	}
 	var current, old *instance
 	running := 0
 	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
-	for _, in := range s.instances {
-		if !in.running() {
+	for _, inst := range s.instances {
+		if !inst.running() {
 			continue
 		}
 		running++
-		other := !sameRevisionUID(in.rec.Assignment, s.rec.Assignment)
+		other := !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)
 		switch {
-		case in.retiring:
+		case inst.stopping:
 		case other:
-			return slotAction{retire: in, drain: drainTimeout(in), reason: "the slot was reassigned to a different revision UID"}
-		case in.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
-			current = in
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
+		case inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
+			current = inst
 		default:
-			old = in
+			old = inst
 		}
 	}
 	switch {
 	case current != nil && current.listenerLost:
-		return slotAction{retire: current, drain: drainTimeout(current), reason: current.detail}
+		return slotAction{stop: current, drain: drainTimeout(current), reason: current.detail}
 	case exclusive && old != nil:
-		return slotAction{retire: old, drain: drainTimeout(old), reason: "replaced"}
+		return slotAction{stop: old, drain: drainTimeout(old), reason: "replaced"}
 	case exclusive && current == nil && running > 0:
 		return slotAction{} // wait for the old processes to exit
 	case current == nil && running < 2:
@@ -108,42 +108,42 @@ func (s *slot) nextActionLocked(closing bool, now time.Time) slotAction {
 		if wait := s.rec.Assignment.MinReady - current.liveFor(); wait > 0 {
 			return slotAction{wait: wait}
 		}
-		return slotAction{retire: old, drain: drainTimeout(old), reason: "replaced"}
+		return slotAction{stop: old, drain: drainTimeout(old), reason: "replaced"}
 	}
 	return s.cleanupActionLocked(current)
 }
 
-// cleanupActionLocked picks an exited instance to remove: one that the host stopped or has replaced.
+// cleanupActionLocked picks an exited instance to remove. A crashed instance is kept while the slot's
+// current instance is nil, so that the failure stays visible.
 func (s *slot) cleanupActionLocked(current *instance) slotAction {
-	for _, in := range s.instances {
-		if !in.running() && (in.retiring || current != nil) {
-			return slotAction{remove: in}
+	for _, inst := range s.instances {
+		if !inst.running() && (inst.stopping || current != nil) {
+			return slotAction{remove: inst}
 		}
 	}
 	return slotAction{}
 }
 
-// stopActionLocked returns the next step in stopping and removing the slot's instances. closing is
-// true if the whole host is shutting down.
-func (s *slot) stopActionLocked(closing bool) slotAction {
-	for _, in := range s.instances {
+// stopActionLocked returns the next step in stopping and removing the slot's instances.
+func (s *slot) stopActionLocked(hostStopping bool) slotAction {
+	for _, inst := range s.instances {
 		switch {
-		case !in.running():
-			return slotAction{remove: in}
-		case !in.retiring && closing:
-			return slotAction{retire: in, drain: drainTimeout(in), reason: "the host is shutting down"}
-		case !in.retiring:
-			return slotAction{retire: in, drain: drainOrDefault(s.rec.Stop.Drain), reason: s.rec.Stop.Reason}
+		case !inst.running():
+			return slotAction{remove: inst}
+		case !inst.stopping && hostStopping:
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the host is shutting down"}
+		case !inst.stopping:
+			return slotAction{stop: inst, drain: drainTimeoutOrDefault(s.rec.Stop.Drain), reason: s.rec.Stop.Reason}
 		}
 	}
 	return slotAction{deleteSlot: len(s.instances) == 0}
 }
 
-func drainTimeout(in *instance) time.Duration {
-	return drainOrDefault(in.rec.Assignment.Template.Drain)
+func drainTimeout(inst *instance) time.Duration {
+	return drainTimeoutOrDefault(inst.rec.Assignment.Template.Drain)
 }
 
-func drainOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d, 0), 30*time.Second) }
+func drainTimeoutOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d, 0), 30*time.Second) }
 
 // supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
@@ -154,38 +154,39 @@ func (sv *supervisor) supervise(s *slot) {
 	}()
 	for {
 		sv.mu.Lock()
-		d := s.nextActionLocked(sv.closing, time.Now())
-		if d.retire != nil {
-			sv.withdrawLocked(d.retire, d.drain)
-			if d.retire.listenerLost {
-				s.recordFailureLocked(d.retire.lastLiveFor, sv.cfg.Timing)
+		action := s.nextActionLocked(sv.closing, time.Now())
+		if action.stop != nil {
+			sv.withdrawLocked(action.stop, action.drain)
+			if action.stop.listenerLost {
+				s.recordFailureLocked(action.stop.lastLiveFor, sv.cfg.Timing)
 			}
 		}
-		if d.deleteSlot && !sv.closing {
+		if action.deleteSlot && !sv.closing {
 			delete(sv.slots, s.id())
 		}
 		sv.mu.Unlock()
 		switch {
-		case d.start:
-			sv.start(s)
-		case d.retire != nil:
-			sv.workers.Go(func() { sv.retire(d.retire, d.drain, d.reason) })
-		case d.remove != nil:
-			sv.removeInstance(s, d.remove)
-		case d.deleteSlot:
-			sv.removeSlotRecord(s)
+		case action.start:
+			sv.startInstance(s)
+		case action.stop != nil:
+			sv.workers.Go(func() { sv.drainAndStop(action.stop, action.drain, action.reason) })
+		case action.remove != nil:
+			sv.removeInstance(s, action.remove)
+		case action.deleteSlot:
+			sv.removeSlotFile(s)
 			return
-		case !s.wait(sv.ctx, d.wait):
+		case !s.wait(sv.ctx, action.wait):
 			return
 		}
 	}
 }
 
-// wait blocks until the slot is notified or d, if positive, elapses. It returns false if ctx is done.
-func (s *slot) wait(ctx context.Context, d time.Duration) bool {
+// wait blocks until wakeSupervisor is called or a positive timeout elapses. It returns false if ctx
+// is done.
+func (s *slot) wait(ctx context.Context, timeout time.Duration) bool {
 	var after <-chan time.Time
-	if d > 0 {
-		after = time.After(d)
+	if timeout > 0 {
+		after = time.After(timeout)
 	}
 	select {
 	case <-s.wake:
@@ -198,31 +199,30 @@ func (s *slot) wait(ctx context.Context, d time.Duration) bool {
 
 // removeInstance removes an exited instance and its files. It keeps a copy of the log if the control
 // plane asked for that when it stopped the slot.
-func (sv *supervisor) removeInstance(s *slot, in *instance) {
+func (sv *supervisor) removeInstance(s *slot, inst *instance) {
 	sv.mu.Lock()
 	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
 	sv.mu.Unlock()
 	if keepLogs {
-		if err := logs.Retained(sv.dir.Path(dirFailedLogs)).Add(in.logSource()); err != nil {
-			sv.log.Warn("cannot retain the logs of a failed instance", "instance", in.rec.ID, "error", err)
+		if err := logs.ArchiveDir(sv.dir.Path(dirFailedLogs)).Add(inst.instanceLog()); err != nil {
+			sv.log.Warn("cannot retain the logs of a failed instance", "instance", inst.rec.ID, "error", err)
 		}
 	}
 	sv.mu.Lock()
-	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == in })
-	delete(sv.instances, in.rec.ID)
-	sv.pending.markRemovedLocked(in)
+	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == inst })
+	delete(sv.instances, inst.rec.ID)
+	sv.pending.markRemovedLocked(inst)
 	sv.mu.Unlock()
-	sv.removeInstanceFiles(in)
+	sv.removeInstanceFiles(inst)
 }
 
-// removeSlotRecord deletes an empty slot's record, unless the slot has been reassigned or the host is
-// shutting down and needs the record at its next start.
-func (sv *supervisor) removeSlotRecord(s *slot) {
-	lock := sv.recordLock(s.id())
+// removeSlotFile deletes a stopped slot's file from the state directory, unless it is still needed.
+func (sv *supervisor) removeSlotFile(s *slot) {
+	lock := sv.slotFileLock(s.id())
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
-	needed := sv.slots[s.id()] != nil || sv.closing
+	needed := sv.slots[s.id()] != nil || sv.closing // assigned again, or to be resumed at the next start
 	sv.mu.Unlock()
 	if needed {
 		return

@@ -13,17 +13,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func crash(t *testing.T, in *pb.InstanceReport) {
+func crash(t *testing.T, inst *pb.InstanceReport) {
 	t.Helper()
-	if err := syscall.Kill(int(in.GetPid()), syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(int(inst.GetPid()), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func (r *fixture) awaitSuccessor(t *testing.T, previous *pb.InstanceReport) *pb.InstanceReport {
 	t.Helper()
-	return r.await(t, "successor", func(in *pb.InstanceReport) bool {
-		return in.GetState() == "live" && in.GetId() != previous.GetId()
+	return r.await(t, "successor", func(inst *pb.InstanceReport) bool {
+		return inst.GetState() == "live" && inst.GetId() != previous.GetId()
 	})
 }
 
@@ -78,16 +78,16 @@ func TestSlot_PortIsReservedDuringBackoff(t *testing.T) {
 		c.Timing.InitialBackoff, c.Timing.MaxBackoff = time.Hour, time.Hour
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
-	in := r.awaitLive(t)
-	get(t, in.GetAddress(), "/")
-	crash(t, in)
-	r.await(t, "exit", func(in *pb.InstanceReport) bool { return in.GetState() == "exited" })
+	inst := r.awaitLive(t)
+	get(t, inst.GetAddress(), "/")
+	crash(t, inst)
+	r.await(t, "exit", func(inst *pb.InstanceReport) bool { return inst.GetState() == "exited" })
 
-	if l, err := net.Listen("tcp", in.GetAddress()); err == nil {
+	if l, err := net.Listen("tcp", inst.GetAddress()); err == nil {
 		l.Close()
 		t.Error("another program can listen on the slot's port")
 	}
-	if c, err := net.Dial("tcp", in.GetAddress()); err == nil {
+	if c, err := net.Dial("tcp", inst.GetAddress()); err == nil {
 		c.Close()
 		t.Error("the reserved port accepts connections")
 	}

@@ -13,52 +13,52 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// start launches a slot's next process. A failed launch is reported as an exited instance and retried
+// startInstance launches a slot's next process. A failed launch is reported as an exited instance and retried
 // with backoff.
-func (sv *supervisor) start(s *slot) {
+func (sv *supervisor) startInstance(s *slot) {
 	sv.mu.Lock()
 	id := fleet.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.RevisionUID)
-	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.boot}
-	previous := lastFailed(s)
+	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.bootID}
+	previous := lastFailedInstance(s)
 	sv.mu.Unlock()
-	in, err := sv.launch(s, r)
+	inst, err := sv.launch(s, r)
 	if statedir.IsDiskFull(err) {
 		sv.dir.Ballast.Shrink(err) // free space for the next attempt
 	}
 	if err == nil && previous != nil {
-		if err := in.output.Inherit(previous.output, previous.detail); err != nil {
+		if err := inst.output.Inherit(previous.output, previous.detail); err != nil {
 			sv.log.Warn("cannot preserve the previous process's log", "slot", s.id(), "error", err)
 		}
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.instances[r.ID] = in
-	s.instances = append(s.instances, in)
-	sv.renewTokenLocked(in, s.rec.Assignment)
-	sv.pending.markChangedLocked(in)
+	sv.instances[r.ID] = inst
+	s.instances = append(s.instances, inst)
+	sv.renewTokenLocked(inst, s.rec.Assignment)
+	sv.pending.markChangedLocked(inst)
 	if err != nil {
 		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
-		in.state, in.detail = fleet.InstanceExited, err.Error()
-		in.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
-		close(in.done)
-		sv.credits.Exited(r.ID, in.rec.Port, false)
-		s.recordExitLocked(in, 0, sv.cfg.Timing)
+		inst.state, inst.detail = fleet.InstanceExited, err.Error()
+		inst.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
+		close(inst.done)
+		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
+		s.recordExitLocked(inst, 0, sv.cfg.Timing)
 		return
 	}
-	in.detail = process.NotListening(in.rec.Port)
+	inst.detail = process.NotListeningMessage(inst.rec.Port)
 	if previous != nil {
-		in.lastLines, in.previousExit, in.previousLines = previous.lastLines, previous.detail, previous.lastLines
+		inst.lastLines, inst.previousExit, inst.previousLines = previous.lastLines, previous.detail, previous.lastLines
 	}
-	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", in.rec.Pid, "port", in.rec.Port)
-	sv.monitor(in)
+	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
+	sv.startMonitoring(inst)
 }
 
-// lastFailed returns the latest instance of the slot's revision that crashed or stopped listening, or
+// lastFailedInstance returns the latest instance of the slot's revision that crashed or stopped listening, or
 // nil if there is none.
-func lastFailed(s *slot) *instance {
-	for _, in := range slices.Backward(s.instances) {
-		if (in.listenerLost || !in.running() && !in.retiring) && sameRevisionUID(in.rec.Assignment, s.rec.Assignment) {
-			return in
+func lastFailedInstance(s *slot) *instance {
+	for _, inst := range slices.Backward(s.instances) {
+		if (inst.listenerLost || !inst.running() && !inst.stopping) && sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
+			return inst
 		}
 	}
 	return nil
@@ -76,7 +76,7 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	if err != nil {
 		return failed(err)
 	}
-	if r.Port, err = sv.portFor(s, r); err != nil {
+	if r.Port, err = sv.claimPort(s, r); err != nil {
 		return failed(err)
 	}
 	if r.Dir, err = sv.launcher.instanceDir(r.ID, user); err != nil {
@@ -85,19 +85,18 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
 		return failed(err)
 	}
-	in := sv.launcher.newInstance(r)
-	return in, sv.launcher.start(sv.ctx, in, user)
+	inst := sv.launcher.newInstance(r)
+	return inst, sv.launcher.start(sv.ctx, inst, user)
 }
 
-// portFor claims the port for a slot's next process. The port normally survives restarts, so that
-// clients' cached endpoints stay valid while the control plane is down. A new port is chosen only if
-// the old one is still in use, by the process being replaced or by another program.
-func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
+// claimPort claims the port for a slot's next process. It reuses the previous port if that is free,
+// so that clients' cached endpoints stay valid while the control plane is down.
+func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	sv.mu.Lock()
 	s.releaseReservedPortLocked()
 	previous := s.rec.Port
-	overlaps := slices.ContainsFunc(s.instances, func(in *instance) bool {
-		return in.running() && !in.listenerLost && in.rec.Port == previous
+	overlaps := slices.ContainsFunc(s.instances, func(inst *instance) bool {
+		return inst.running() && !inst.listenerLost && inst.rec.Port == previous
 	})
 	sv.mu.Unlock()
 	if previous != 0 && !overlaps {
@@ -115,9 +114,10 @@ func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
 	return port, sv.savePort(s, r.Assignment, port)
 }
 
-// savePort records the slot's port, unless the slot now belongs to another revision.
+// savePort saves the port for the slot's later processes to reuse. It ignores the port if the slot no
+// longer runs the assignment's revision.
 func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
-	lock := sv.recordLock(a.Slot)
+	lock := sv.slotFileLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
@@ -131,11 +131,11 @@ func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
-	if crashed.retiring || crashed.rec.Port != s.rec.Port {
+	if crashed.stopping || crashed.rec.Port != s.rec.Port {
 		return
 	}
 	s.releaseReservedPortLocked()
-	s.releasePort, _ = ports.Reserve(crashed.addr) // portFor logs a port that is unavailable
+	s.releasePort, _ = ports.Reserve(crashed.addr) // claimPort logs a port that is unavailable
 }
 
 func (s *slot) releaseReservedPortLocked() {

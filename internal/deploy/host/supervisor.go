@@ -16,8 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
-// supervisor keeps one instance running for each assignment (slot) from the leader. It notifies
-// gateways through the credits field with mu held, so that they see state changes in order.
+// supervisor keeps one instance running in each slot that the leader assigns to this host. It calls
+// the credit broker with mu held, so that gateways see state changes in order.
 type supervisor struct {
 	cfg      Config
 	log      *slog.Logger
@@ -25,25 +25,26 @@ type supervisor struct {
 	ports    *ports.Registry
 	launcher *launcher
 	credits  *credits.Broker
-	boot     string // the machine's boot ID
+	bootID   string // the machine's boot ID
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot
 	workers     sync.WaitGroup  // goroutines of instances
 
-	recordLocks [64]sync.Mutex // order the writes of each slot's record; taken before mu
-	seed        maphash.Seed   // hashes slot IDs to recordLocks
+	slotFileLocks [64]sync.Mutex // order the writes of each slot's record; taken before mu
+	seed          maphash.Seed   // hashes slot IDs to slotFileLocks
 
 	mu               sync.Mutex
 	running, closing bool
 	slots            map[string]*slot
 	instances        map[string]*instance
-	retireSeq        uint64 // number of instances that have begun draining so far
+	drainSeq         uint64 // number of instances that have begun draining so far
 	pending          pendingReport
 }
 
-// startSlots begins supervising the stored slots, and any that are assigned later.
-func (sv *supervisor) startSlots() {
+// startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
+// that are assigned later get one too.
+func (sv *supervisor) startSupervising() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sv.running = true
@@ -58,7 +59,7 @@ func (sv *supervisor) shutDown() {
 	sv.mu.Lock()
 	sv.closing = true
 	for _, s := range sv.slots {
-		s.notify()
+		s.wakeSupervisor()
 	}
 	sv.mu.Unlock()
 	sv.slotWorkers.Wait()
@@ -67,32 +68,33 @@ func (sv *supervisor) shutDown() {
 func (sv *supervisor) runningInstances() []*instance {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Values(sv.instances)), func(in *instance) bool { return !in.running() })
+	return slices.DeleteFunc(slices.Collect(maps.Values(sv.instances)), func(inst *instance) bool { return !inst.running() })
 }
 
-func (sv *supervisor) trackDescendants() {
+// recordChildProcesses scans once for each instance's subprocesses, so they can be killed with it.
+func (sv *supervisor) recordChildProcesses() {
 	var trees []*process.Tree
-	for _, in := range sv.runningInstances() {
-		trees = append(trees, in.proc)
+	for _, inst := range sv.runningInstances() {
+		trees = append(trees, inst.proc)
 	}
 	if err := process.TrackDescendants(trees); err != nil {
 		sv.log.Error("cannot track the descendants of instances", "error", err)
 	}
 }
 
-func (sv *supervisor) logSources() map[string]logs.Source {
+func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sources := make(map[string]logs.Source, len(sv.instances))
-	for id, in := range sv.instances {
-		sources[id] = in.logSource()
+	sources := make(map[string]logs.InstanceLog, len(sv.instances))
+	for id, inst := range sv.instances {
+		sources[id] = inst.instanceLog()
 	}
 	return sources
 }
 
-// inUse returns the services on this host with their running instances, and the digests of the
-// artifacts that they need.
-func (sv *supervisor) inUse() (services map[string][]certs.Instance, artifacts map[string]bool) {
+// resourcesInUse returns the running instances by service name, and the digests of the artifacts that
+// this host needs.
+func (sv *supervisor) resourcesInUse() (services map[string][]certs.Instance, artifacts map[string]bool) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	services, artifacts = map[string][]certs.Instance{}, map[string]bool{}
@@ -100,11 +102,11 @@ func (sv *supervisor) inUse() (services map[string][]certs.Instance, artifacts m
 		services[s.rec.Assignment.Service] = nil
 		artifacts[s.rec.Assignment.Template.Artifact] = true
 	}
-	for _, in := range sv.instances {
-		a := &in.rec.Assignment
+	for _, inst := range sv.instances {
+		a := &inst.rec.Assignment
 		artifacts[a.Template.Artifact] = true
-		if in.running() {
-			services[a.Service] = append(services[a.Service], in.rec.certRecipient())
+		if inst.running() {
+			services[a.Service] = append(services[a.Service], inst.rec.certRecipient())
 		}
 	}
 	return services, artifacts

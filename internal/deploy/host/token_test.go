@@ -14,9 +14,9 @@ func TestAssign_RenewsTokenWithoutRestart(t *testing.T) {
 		if err := r.Assign(a); err != nil {
 			t.Fatal(err)
 		}
-		in := r.awaitLive(t)
-		if instances[in.GetId()] = true; in.GetAssignmentToken() != a.Token || len(instances) != 1 {
-			t.Errorf("report = %v, want the first instance with token %q", in, a.Token)
+		inst := r.awaitLive(t)
+		if instances[inst.GetId()] = true; inst.GetAssignmentToken() != a.Token || len(instances) != 1 {
+			t.Errorf("report = %v, want the first instance with token %q", inst, a.Token)
 		}
 	}
 }

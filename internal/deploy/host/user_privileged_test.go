@@ -58,8 +58,8 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 		User:    "nobody",
 		Command: []string{"/usr/bin/python3", "-c", script, "$(PORT)", dir, filepath.Join(dir, "slots"), filepath.Join(dir, "marker.json"), sock},
 	})
-	in := r.awaitLive(t)
-	got := get(t, in.GetAddress(), "/")
+	inst := r.awaitLive(t)
+	got := get(t, inst.GetAddress(), "/")
 	for _, want := range []string{"uid=65534", "cwd=" + users, "home=/nonexistent"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)

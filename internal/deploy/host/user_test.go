@@ -24,10 +24,10 @@ func TestUser_UnknownIsRejected(t *testing.T) {
 func TestRecovery_StopsUnrecordedProcess(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, nil)
-	marker := r.Marker()
+	hostID := r.Marker()
 	r.shutdown(t)
 	stray := exec.Command("sleep", "600") // as if the host had crashed before recording it
-	stray.Env = []string{"FAIRLEAD_HOST=" + marker, "FAIRLEAD_INSTANCE=unrecorded"}
+	stray.Env = []string{"FAIRLEAD_HOST=" + hostID, "FAIRLEAD_INSTANCE=unrecorded"}
 	stray.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	other := exec.Command("sleep", "600")
 	other.Env = []string{"FAIRLEAD_HOST=another-cluster", "FAIRLEAD_INSTANCE=theirs"}

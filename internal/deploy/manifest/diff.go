@@ -31,7 +31,7 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 	if base.GetDeleted() {
 		base = nil
 	}
-	current, desired := fieldMap(base), fieldMap(merge(base, req))
+	current, desired := fieldMap(base), fieldMap(applyRequest(base, req))
 	all := maps.Clone(current)
 	maps.Copy(all, desired)
 	var out []Difference
@@ -48,8 +48,8 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 	return out
 }
 
-// merge returns the settings that the service would have after applying req to base.
-func merge(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
+// applyRequest returns the settings that the service would have after applying req to base.
+func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
 	if req.GetSetTraffic() {
 		traffic = req.GetTraffic()
@@ -125,9 +125,9 @@ func envText(env map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-func trafficText(all []*fairleadv1.TrafficTarget) string {
+func trafficText(targets []*fairleadv1.TrafficTarget) string {
 	var out []string
-	for _, t := range all {
+	for _, t := range targets {
 		text := fmt.Sprintf("%s %d%%", cmp.Or(t.GetRevision(), "latest"), t.GetPercent())
 		if t.GetTag() != "" {
 			text += " (tag " + t.GetTag() + ")"

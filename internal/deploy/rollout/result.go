@@ -26,16 +26,16 @@ type Result struct {
 	Traffic    []service.TrafficShare
 }
 
-// result returns the result of the watched change, or nil if it is still in progress. r is the saga
-// that applies the change; known is false if there is no such saga.
-func (f *watcher) result(r saga.Record, known bool) *Result {
+// result returns the result of the watched change, or nil if it is still in progress. If hasSaga is
+// true, r is the saga that applies the change.
+func (f *watcher) result(r saga.Record, hasSaga bool) *Result {
 	d, c := f.desired.value, f.catalog.value
 	// A deploy that waits for a retry takes on the generation of later edits.
-	adopted := r.Kind == service.WorkDeploy && r.Generation == d.Generation && d.RequestedAt() < f.generation
+	adopted := r.Kind == service.WorkDeploy && r.Generation == d.Generation && d.RolloutGeneration() < f.generation
 	if adopted && r.State == saga.Waiting && r.Generation == f.generation {
 		return f.blockedResult(r)
 	}
-	if known && (r.Generation == f.generation || f.desired.exists && d.BlockedBy(r)) {
+	if hasSaga && (r.Generation == f.generation || f.desired.exists && d.BlockedBy(r)) {
 		if e := f.sagaResult(r); e != nil {
 			return e
 		}
@@ -49,18 +49,19 @@ func (f *watcher) result(r saga.Record, known bool) *Result {
 	switch {
 	case !f.desired.exists:
 		return f.deletedResult("deleted", r, f.service+" has been deleted")
-	case !d.Deleted && f.applied(r, known):
+	case !d.Deleted && f.isApplied(r, hasSaga):
 		r.Subject = c.Latest
 		return f.newResult("done", r, "")
-	case d.Generation > f.generation && !(known && inProgress(r)):
+	case d.Generation > f.generation && !(hasSaga && isRunningOrUndoing(r)):
+		// An active saga is awaited instead, because a newer pause or scale does not replace it.
 		return f.supersededResult(r)
 	}
 	return nil
 }
 
-// inProgress reports whether saga r is running its steps or undoing them. If so, the watcher waits
-// for its result even after a newer request, which may be only a pause or a scale.
-func inProgress(r saga.Record) bool { return r.State == saga.Running || r.State == saga.Compensating }
+func isRunningOrUndoing(r saga.Record) bool {
+	return r.State == saga.Running || r.State == saga.Compensating
+}
 
 // pausedOrAborted reports whether the watched pause or abort has taken effect, and returns the
 // affected saga.
@@ -83,14 +84,15 @@ func (f *watcher) pausedOrAborted() (saga.Record, bool) {
 	return newest, f.kind == kindAbort
 }
 
-// applied reports whether the watched change has taken full effect. r is its saga, if known is true.
-// If a later change has been applied since, only a successful r proves that this one was too.
-func (f *watcher) applied(r saga.Record, known bool) bool {
+// isApplied reports whether the watched change has taken full effect. If hasSaga is true, r is the
+// saga that applies the change.
+func (f *watcher) isApplied(r saga.Record, hasSaga bool) bool {
 	observed := f.catalog.value.ObservedGeneration
-	if known && r.Open() {
+	if hasSaga && r.Open() {
 		return false
 	}
-	return observed == f.generation || observed > f.generation && known && r.State == saga.Done
+	// Once a later change is applied, only a successful saga proves that this one was too.
+	return observed == f.generation || observed > f.generation && hasSaga && r.State == saga.Done
 }
 
 // sagaResult converts the saga's state to the change's result, or returns nil to keep waiting.
@@ -165,7 +167,7 @@ func (f *watcher) deletedResult(outcome string, r saga.Record, reason string) *R
 func (f *watcher) newResult(outcome string, r saga.Record, reason string) *Result {
 	c := f.catalog.value
 	c.Service = f.service
-	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Serving(), Traffic: c.Traffic}
+	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.TrafficSummary(), Traffic: c.Traffic}
 	if outcome == "done" {
 		e.Hint = f.pinnedTrafficHint(r)
 	}
@@ -175,10 +177,10 @@ func (f *watcher) newResult(outcome string, r saga.Record, reason string) *Resul
 // pinnedTrafficHint returns advice if the new revision got no traffic because all of it is assigned
 // to other revisions by name. Otherwise it returns "".
 func (f *watcher) pinnedTrafficHint(r saga.Record) string {
-	pinned := f.desired.value.Pinned()
-	if r.Kind != service.WorkDeploy || f.controlsRollout() && f.kind != kindResume || pinned == "" || f.catalog.value.Serves(f.catalog.value.Latest) {
+	pinned := f.desired.value.PinnedTrafficText()
+	if r.Kind != service.WorkDeploy || f.isPauseResumeOrAbort() && f.kind != kindResume || pinned == "" || f.catalog.value.Serves(f.catalog.value.Latest) {
 		return ""
 	}
-	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to unpin: fairlead traffic %s %s=100",
+	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",
 		f.catalog.value.Latest, pinned, f.service, service.LatestRevision)
 }

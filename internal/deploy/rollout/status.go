@@ -36,7 +36,7 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	known, blocked := false, false
 	for _, s := range sagas {
 		blocked = blocked || s.State == saga.Failed && d.BlockedBy(s)
-		if s.Kind != service.WorkCollect && (!known || newer(s, r)) {
+		if s.Kind != service.WorkCollect && (!known || isMoreCurrent(s, r)) {
 			r, known = s, true
 		}
 	}
@@ -47,7 +47,7 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	case d.Deleted:
 		return "deleting"
 	case current && (r.State == saga.Failed || r.State == saga.Waiting), blocked,
-		c.Latest == "" && d.Aborted > 0: // the first deploy was aborted
+		c.Latest == "" && d.AbortedGeneration > 0: // the first deploy was aborted
 		return "failed"
 	case c.ObservedGeneration < d.Generation || current && r.Open():
 		return "deploying"
@@ -55,9 +55,9 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	return "complete"
 }
 
-// newer reports whether saga a is more current than b. It prefers the higher generation, then an
+// isMoreCurrent reports whether saga a is more current than b. It prefers the higher generation, then an
 // unfinished saga, then the later start.
-func newer(a, b saga.Record) bool {
+func isMoreCurrent(a, b saga.Record) bool {
 	switch {
 	case a.Generation != b.Generation:
 		return a.Generation > b.Generation

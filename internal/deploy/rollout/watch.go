@@ -18,14 +18,14 @@ import (
 type Target struct {
 	Service    string
 	Generation int32
-	Kind       string // the kind of work to wait for; empty means all
+	Kind       string // such as "deploy" or "pause"; empty waits for all of the generation's work
 }
 
 // Progress is one update from Watch.
 type Progress struct {
 	Revision string
 	Attempt  int32
-	Steps    []saga.Step // those that changed since the previous update
+	Steps    []saga.Step // the steps that changed since the previous update
 	Result   *Result     // set in the last update
 }
 
@@ -49,7 +49,7 @@ func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target,
 	}
 	f := &watcher{
 		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
-		sent: map[string]saga.Step{},
+		sentSteps: map[string]saga.Step{},
 	}
 	return f.run(ctx, send)
 }
@@ -60,7 +60,7 @@ type watcher struct {
 	retries    RetrySchedule
 	service    string
 	generation int32
-	// kind is the kind of change to wait for. Empty means all.
+	// kind is the kind of change to wait for, such as "deploy". Empty means all kinds.
 	kind string
 
 	desired versioned[service.Desired]
@@ -68,8 +68,8 @@ type watcher struct {
 	sagas   map[string]versioned[saga.Record] // keyed by saga ID
 	// lastFailed is the newest failed saga up to the watched generation.
 	lastFailed saga.Record
-	// sent has the last reported state of each step, keyed by saga, attempt and step name.
-	sent map[string]saga.Step
+	// sentSteps has the last reported state of each step, keyed by saga, attempt and step name.
+	sentSteps map[string]saga.Step
 }
 
 // versioned is a record with its store version. The zero value is a missing record.
@@ -82,7 +82,7 @@ type versioned[T any] struct {
 // run reads a snapshot and then watches the store. It starts over if the watch falls behind.
 func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 	for {
-		from, err := f.snapshot(ctx)
+		from, err := f.loadSnapshot(ctx)
 		if err != nil {
 			return err
 		}
@@ -96,10 +96,10 @@ func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 	}
 }
 
-// watchCommits follows the store's commits after sequence number from, and sends progress updates. It
-// returns true once the watched change has finished.
-func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progress) error) (bool, error) {
-	w, err := f.store.Watch(ctx, from)
+// watchCommits sends progress updates for the store commits that follow lastSequence. It returns true
+// once the watched change has finished.
+func (f *watcher) watchCommits(ctx context.Context, lastSequence uint64, send func(Progress) error) (bool, error) {
+	w, err := f.store.Watch(ctx, lastSequence)
 	if err != nil {
 		return false, err
 	}
@@ -118,20 +118,20 @@ func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progr
 	}
 }
 
-// snapshot loads the service's records as of a single commit, and returns its sequence number. Mixing
+// loadSnapshot loads the service's records as of a single commit, and returns its sequence number. Mixing
 // commits could make the watcher report completion before it has reported the last steps.
-func (f *watcher) snapshot(ctx context.Context) (uint64, error) {
+func (f *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 	for {
-		sequence, err := f.read(ctx)
+		sequence, err := f.loadRecords(ctx)
 		if err != nil || f.desired.version <= sequence && f.catalog.version <= sequence {
 			return sequence, err
 		}
 	}
 }
 
-// read loads the service's sagas, desired state and applied state into f. It returns the store
+// loadRecords loads the service's sagas, desired state and applied state into f. It returns the store
 // sequence number at which the sagas were read; the other two records may be newer.
-func (f *watcher) read(ctx context.Context) (uint64, error) {
+func (f *watcher) loadRecords(ctx context.Context) (uint64, error) {
 	docs, seq, err := f.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: f.service + "."})
 	if err != nil {
 		return 0, err
@@ -170,21 +170,21 @@ func (f *watcher) applyCommit(c store.Commit) bool {
 	return changed
 }
 
-// applyChange updates record h from ch, if that commit's sequence is newer, and reports whether it
-// did. It ignores corrupt records, which the controller reports.
-func applyChange[T any](h *versioned[T], ch store.Change, sequence uint64) bool {
-	if sequence <= h.version {
+// applyChange updates record from ch, a change in the commit with the given sequence number. It
+// returns false if the change is outdated or corrupt. The controller reports corrupt records.
+func applyChange[T any](record *versioned[T], ch store.Change, sequence uint64) bool {
+	if sequence <= record.version {
 		return false
 	}
 	if ch.Deleted {
-		*h = versioned[T]{version: sequence}
+		*record = versioned[T]{version: sequence}
 		return true
 	}
 	var v T
 	if err := json.Unmarshal(ch.Body, &v); err != nil {
 		return false
 	}
-	*h = versioned[T]{value: v, version: sequence, exists: true}
+	*record = versioned[T]{value: v, version: sequence, exists: true}
 	return true
 }
 
@@ -218,15 +218,14 @@ const (
 	kindAbort  = "abort"
 )
 
-// controlsRollout reports whether the watched change is a pause, resume or abort.
-func (f *watcher) controlsRollout() bool {
+func (f *watcher) isPauseResumeOrAbort() bool {
 	return f.kind == kindPause || f.kind == kindResume || f.kind == kindAbort
 }
 
-// affectsSaga reports whether the watched pause, resume or abort applies to saga r. A finished saga
-// counts only if the watcher was already tracking it (known).
-func (f *watcher) affectsSaga(r saga.Record, known bool) bool {
-	if !f.controlsRollout() || r.Generation > f.generation || !known && !r.Open() {
+// affectsSaga reports whether the watched change pauses, resumes or aborts saga r. It ignores a
+// finished saga unless alreadyTracked is true.
+func (f *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
+	if !f.isPauseResumeOrAbort() || r.Generation > f.generation || !alreadyTracked && !r.Open() {
 		return false
 	}
 	switch r.Kind {
@@ -238,8 +237,7 @@ func (f *watcher) affectsSaga(r saga.Record, known bool) bool {
 	return false
 }
 
-// currentSaga returns the newest saga of the watched kind, if any. A service without traffic must
-// finish its first deploy before anything else, so in that case it falls back to any kind of saga.
+// currentSaga returns the newest saga that applies the watched change, if any.
 func (f *watcher) currentSaga() (saga.Record, bool) {
 	var newest, matching versioned[saga.Record]
 	for _, h := range f.sagas {
@@ -250,7 +248,8 @@ func (f *watcher) currentSaga() (saga.Record, bool) {
 			matching = h
 		}
 	}
-	if f.kind == "" || f.controlsRollout() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
+	// A service without traffic must finish its first deploy before any other kind of change.
+	if f.kind == "" || f.isPauseResumeOrAbort() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
 		return newest.value, newest.exists
 	}
 	return matching.value, matching.exists
@@ -258,9 +257,9 @@ func (f *watcher) currentSaga() (saga.Record, bool) {
 
 // sendProgress sends any new progress and reports whether the change has finished.
 func (f *watcher) sendProgress(send func(Progress) error) (bool, error) {
-	r, known := f.currentSaga()
-	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: f.result(r, known)}
-	if known {
+	r, hasSaga := f.currentSaga()
+	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: f.result(r, hasSaga)}
+	if hasSaga {
 		msg.Steps = f.changedSteps(r)
 	}
 	if len(msg.Steps) == 0 && msg.Result == nil {
@@ -274,11 +273,11 @@ func (f *watcher) changedSteps(r saga.Record) []saga.Step {
 	var out []saga.Step
 	for _, s := range r.Steps {
 		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
-		sent := f.sent[key]
+		sent := f.sentSteps[key]
 		if s.State == "" || sent.State == s.State && sent.Text == s.Text {
 			continue
 		}
-		f.sent[key] = s
+		f.sentSteps[key] = s
 		if s.State == "failed" && r.Kind == service.WorkDelete {
 			s.State, s.Text = "waiting", s.Text+"; retrying automatically"
 		}
@@ -286,8 +285,8 @@ func (f *watcher) changedSteps(r saga.Record) []saga.Step {
 	}
 	if r.PauseReason != "" && r.Open() {
 		paused := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
-		if key := r.ID + "/paused"; f.sent[key].Text != paused.Text {
-			f.sent[key] = paused
+		if key := r.ID + "/paused"; f.sentSteps[key].Text != paused.Text {
+			f.sentSteps[key] = paused
 			out = append(out, paused)
 		}
 	}

@@ -30,8 +30,8 @@ func TestWatch_RelistsAfterFallingBehind(t *testing.T) {
 		}
 	}
 	put(service.KindDesired, "hello", service.Desired{Service: "hello", Generation: 1})
-	f := &watcher{store: st, service: "hello", generation: 1, sent: map[string]saga.Step{}}
-	from, err := f.snapshot(t.Context())
+	f := &watcher{store: st, service: "hello", generation: 1, sentSteps: map[string]saga.Step{}}
+	from, err := f.loadSnapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,12 +16,12 @@ type Definition struct {
 	// Resume, if set, restores the saga's preconditions. It is called once each time a stored record is
 	// resumed, before any step is verified.
 	Resume func(ctx context.Context, r *Run) error
-	// OnFailure, if set, stages writes to commit when an attempt finishes in state s, which is Waiting,
-	// Superseded or Failed. A successful saga stages its writes in its last step.
+	// OnFailure, if set, is called once a failed attempt has been undone. It may stage writes to commit
+	// with the saga's new state s, which is Waiting, Superseded or Failed.
 	OnFailure func(r *Run, s State)
-	// Terminal reports whether a failure with this code ends the saga instead of being retried.
+	// IsPermanentFailure reports whether a failure with this code ends the saga instead of being retried.
 	// If it is nil, every failure is retried.
-	Terminal func(Code) bool
+	IsPermanentFailure func(Code) bool
 }
 
 // StepDefinition specifies how to run, verify and undo one step.
@@ -39,16 +39,16 @@ type StepDefinition struct {
 	// DeferSave marks a step that is cheap to repeat. Unless the step has writes of its own to commit,
 	// its completion is not stored until the record is next saved.
 	DeferSave bool
-	// NoUndo documents why the step needs no Undo. Exactly one of the two is set.
-	NoUndo string
+	// NoUndoReason documents why the step needs no Undo. Exactly one of the two is set.
+	NoUndoReason string
 }
 
 var (
-	// ErrStale indicates that a save wrote nothing because one of its preconditions failed. A Journal
-	// wraps it once the conflicting change is visible, and the step is retried.
+	// ErrStale indicates that a save wrote nothing because of a conflicting write. The step is retried,
+	// so a Journal must return it only once that write is visible to readers.
 	ErrStale = errors.New("a record was modified concurrently")
-	// ErrParked indicates that this build cannot run the record, because its kind or definition version
-	// is unsupported. Nothing was changed.
+	// ErrParked indicates that a saga needs an operator, typically because this build does not support
+	// its kind or version. Nothing was changed.
 	ErrParked = errors.New("parked")
 	// ErrSuperseded is wrapped by Engine.Interrupt when a newer request replaces the saga.
 	ErrSuperseded = errors.New("superseded")
@@ -71,10 +71,10 @@ type Failure struct {
 
 func (f *Failure) Error() string { return f.Reason }
 
-// New returns the initial record of a saga that applies the given generation of the desired state.
-func (d Definition) New(id Identity, generation int32) Record {
+// NewRecord returns the initial record of a saga that applies the given generation of the desired state.
+func (d Definition) NewRecord(id Identity, generation int32) Record {
 	r := Record{
-		ID: id.String(), Kind: d.Kind, Definition: d.Version, Owner: id.Owner, Subject: id.Subject,
+		ID: id.String(), Kind: d.Kind, DefinitionVersion: d.Version, Owner: id.Owner, Subject: id.Subject,
 		Generation: generation, Attempt: 1, State: Running,
 	}
 	for _, s := range d.Steps {
@@ -83,11 +83,11 @@ func (d Definition) New(id Identity, generation int32) Record {
 	return r
 }
 
-// Accepts returns an error wrapping ErrParked unless r has d's kind, version and step names.
-func (d Definition) Accepts(r Record) error {
-	if r.Kind != d.Kind || r.Definition != d.Version {
+// CheckCompatible returns an error wrapping ErrParked unless r has d's kind, version and step names.
+func (d Definition) CheckCompatible(r Record) error {
+	if r.Kind != d.Kind || r.DefinitionVersion != d.Version {
 		return fmt.Errorf("%w: operation %s is %s version %d, but this build supports %s version %d",
-			ErrParked, r.ID, r.Kind, r.Definition, d.Kind, d.Version)
+			ErrParked, r.ID, r.Kind, r.DefinitionVersion, d.Kind, d.Version)
 	}
 	if len(r.Steps) != len(d.Steps) {
 		return fmt.Errorf("%w: operation %s has %d steps, but its definition has %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
@@ -106,8 +106,8 @@ func (d Definition) Validate() error {
 		return errors.New("saga definition requires a kind, a version and at least one step")
 	}
 	for _, s := range d.Steps {
-		if s.Name == "" || s.Do == nil || (s.Undo == nil) == (s.NoUndo == "") {
-			return fmt.Errorf("step %q of operation %s requires Name, Do and exactly one of Undo and NoUndo", s.Name, d.Kind)
+		if s.Name == "" || s.Do == nil || (s.Undo == nil) == (s.NoUndoReason == "") {
+			return fmt.Errorf("step %q of operation %s requires Name, Do and exactly one of Undo and NoUndoReason", s.Name, d.Kind)
 		}
 	}
 	return nil

@@ -36,14 +36,14 @@ type Engine struct {
 //   - ctx's error if ctx is done; nothing is undone, and a later call resumes the saga;
 //   - another error if the result could not be saved or the undo failed (State is Compensating).
 func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version uint64) (Record, error) {
-	if err := d.Accepts(rec); err != nil {
+	if err := d.CheckCompatible(rec); err != nil {
 		return rec, err
 	}
 	// Clone the record, because the caller's copy may be shared.
 	r := &Run{Record: rec.clone(), version: version, engine: e}
 	switch rec.State {
 	case Running, Waiting:
-		return e.attempt(ctx, d, r)
+		return e.runAttempt(ctx, d, r)
 	case Compensating:
 		return e.compensate(ctx, d, r, errors.New(rec.Error), nil)
 	case Parked:
@@ -52,15 +52,15 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 	return rec, nil
 }
 
-// attempt runs the saga's remaining steps, undoes them on failure, and returns the updated record.
-func (e *Engine) attempt(ctx context.Context, d Definition, r *Run) (Record, error) {
+// runAttempt runs the remaining steps and returns the updated record. A failure undoes all steps.
+func (e *Engine) runAttempt(ctx context.Context, d Definition, r *Run) (Record, error) {
 	// An interrupted saga is undone without being resumed.
 	if err := r.Interrupted(); err != nil {
-		return e.fail(ctx, d, r, err)
+		return e.failAttempt(ctx, d, r, err)
 	}
 	if r.version > 0 {
 		if err := e.resume(ctx, d, r); err != nil {
-			return e.fail(ctx, d, r, err)
+			return e.failAttempt(ctx, d, r, err)
 		}
 	} else {
 		r.Record.Started = e.Now()
@@ -73,7 +73,7 @@ func (e *Engine) attempt(ctx context.Context, d Definition, r *Run) (Record, err
 			return r.Record, err
 		}
 		if err := e.runStep(ctx, d, r); err != nil {
-			return e.fail(ctx, d, r, err)
+			return e.failAttempt(ctx, d, r, err)
 		}
 	}
 	return r.Record, nil
@@ -231,3 +231,46 @@ func (e *Engine) save(ctx context.Context, r *Run) error {
 	r.version, r.staged = v, nil
 	return nil
 }
+
+// Run is a saga in execution. It is not safe for concurrent use.
+type Run struct {
+	// Record is the current progress. Steps update it through the methods of Run.
+	Record  Record
+	version uint64 // of Record in the journal; zero before the first save
+	staged  []any  // writes to commit with the next save
+	step    int    // index of the current step
+	engine  *Engine
+}
+
+// SetText sets the human-readable result of the current step. It is persisted by the next save.
+func (r *Run) SetText(format string, args ...any) {
+	r.Record.Steps[r.step].Text = fmt.Sprintf(format, args...)
+}
+
+// SetDetails replaces the machine-readable results of the current step.
+func (r *Run) SetDetails(details map[string]string) { r.Record.Steps[r.step].Details = details }
+
+// Stage queues store writes, which are committed atomically with the saga's record at its next save.
+func (r *Run) Stage(writes ...any) { r.staged = append(r.staged, writes...) }
+
+// SetEffect notes a side effect of this attempt in Record.Effects. The next save persists it.
+func (r *Run) SetEffect(name, value string) {
+	if r.Record.Effects == nil {
+		r.Record.Effects = map[string]string{}
+	}
+	r.Record.Effects[name] = value
+}
+
+// Checkpoint commits the record and the staged writes in the middle of a step.
+func (r *Run) Checkpoint(ctx context.Context) error { return r.engine.save(ctx, r) }
+
+// Interrupted returns an error wrapping ErrSuperseded or ErrAborted if the run must stop.
+func (r *Run) Interrupted() error {
+	if r.engine.Interrupt == nil {
+		return nil
+	}
+	return r.engine.Interrupt(r.Record)
+}
+
+// Version returns the record's version in the journal, or zero before the first save.
+func (r *Run) Version() uint64 { return r.version }

@@ -117,7 +117,7 @@ func newEngine(j *fakeJournal) *Engine {
 }
 
 func newRecord(d Definition) Record {
-	return d.New(Identity{Owner: "hello", Kind: "test", Subject: "hello-00001", UID: "01"}, 1)
+	return d.NewRecord(Identity{Owner: "hello", Kind: "test", Subject: "hello-00001", UID: "01"}, 1)
 }
 
 func drive(t *testing.T, e *Engine, d Definition, r Record, version uint64) Record {
@@ -298,8 +298,8 @@ func TestDrive_ParksUnsupportedSaga(t *testing.T) {
 	w, j := newFakeSteps(), &fakeJournal{}
 	d := w.definition()
 	for name, edit := range map[string]func(r *Record){
-		"newer":     func(r *Record) { r.Definition = 3 },
-		"older":     func(r *Record) { r.Definition = 1 },
+		"newer":     func(r *Record) { r.DefinitionVersion = 3 },
+		"older":     func(r *Record) { r.DefinitionVersion = 1 },
 		"kind":      func(r *Record) { r.Kind = "other" },
 		"steps":     func(r *Record) { r.Steps = r.Steps[:2] },
 		"step name": func(r *Record) { r.Steps[1].Name = "x" },
@@ -370,9 +370,9 @@ func TestDefinition_Validate(t *testing.T) {
 	}
 	d.Steps[1].Undo = nil
 	if d.Validate() == nil {
-		t.Error("Validate accepted a step with neither Undo nor NoUndo")
+		t.Error("Validate accepted a step with neither Undo nor NoUndoReason")
 	}
-	d.Steps[1].NoUndo = "read-only"
+	d.Steps[1].NoUndoReason = "read-only"
 	if err := d.Validate(); err != nil {
 		t.Error(err)
 	}
@@ -436,7 +436,7 @@ func TestDrive_DeferSaveRepeatsUnsavedStep(t *testing.T) {
 	w, j := newFakeSteps(), &fakeJournal{}
 	d := w.definition()
 	calls := 0
-	d.Steps[0] = StepDefinition{Name: "a", DeferSave: true, NoUndo: "read-only", Do: func(context.Context, *Run) error { calls++; return nil }}
+	d.Steps[0] = StepDefinition{Name: "a", DeferSave: true, NoUndoReason: "read-only", Do: func(context.Context, *Run) error { calls++; return nil }}
 	j.errAt, j.err = 1, errors.New("the store failed")
 	e := newEngine(j)
 	if _, err := e.Drive(t.Context(), d, newRecord(d), 0); err == nil || calls != 1 || j.record.ID != "" {

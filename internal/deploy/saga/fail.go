@@ -21,8 +21,8 @@ const (
 	maxBackoff     = 10 * time.Minute
 )
 
-// fail records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
-func (e *Engine) fail(ctx context.Context, d Definition, r *Run, cause error) (Record, error) {
+// failAttempt records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
+func (e *Engine) failAttempt(ctx context.Context, d Definition, r *Run, cause error) (Record, error) {
 	r.staged = nil // discard the failed step's writes
 	if ctx.Err() != nil {
 		return r.Record, ctx.Err()
@@ -103,7 +103,7 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 		return
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
-	case errors.Is(cause, ErrAborted), d.Terminal != nil && d.Terminal(rec.Code):
+	case errors.Is(cause, ErrAborted), d.IsPermanentFailure != nil && d.IsPermanentFailure(rec.Code):
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting

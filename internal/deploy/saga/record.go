@@ -38,11 +38,11 @@ type Record struct {
 	// ID is the string form of the saga's [Identity].
 	ID   string `json:"id"`
 	Kind string `json:"kind"` // e.g. deploy or scale
-	// Definition is the Definition.Version that wrote the record.
-	Definition int    `json:"definition"`
-	Owner      string `json:"owner"`             // the service
-	Subject    string `json:"subject,omitempty"` // the revision
-	Generation int32  `json:"generation"`        // of the desired state being applied
+	// DefinitionVersion is the version of the [DefinitionVersion] that wrote the record.
+	DefinitionVersion int    `json:"definition"`
+	Owner             string `json:"owner"`             // the service
+	Subject           string `json:"subject,omitempty"` // the revision
+	Generation        int32  `json:"generation"`        // of the desired state being applied
 	// Attempt counts from 1; a resume after a crash is the same attempt.
 	Attempt int32  `json:"attempt"`
 	State   State  `json:"state"`

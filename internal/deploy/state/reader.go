@@ -38,8 +38,8 @@ type Reader struct {
 	Revocations *identity.RevocationList
 	// AssessHosts fills in each host's availability, load and health, as used to place instances.
 	AssessHosts func(*service.World)
-	// MayPick returns the clients whose cached endpoint lists may still include the instances.
-	MayPick func(service string, instances []string) routing.StaleCallers
+	// StaleCallers returns the clients whose cached endpoint lists may still include the instances.
+	StaleCallers func(service string, instances []string) routing.StaleCallers
 }
 
 // Desired returns a service's desired state, even if it is marked deleted, and its store version.
@@ -57,7 +57,7 @@ func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revisio
 	return slices.DeleteFunc(all, func(r service.Revision) bool { return r.Service != name }), err
 }
 
-// Sagas returns a service's multi-step operations, except garbage collection, oldest first.
+// Sagas returns a service's sagas, oldest first. It omits those that clean up unused revisions.
 func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
 	all, err := records.List[saga.Record](ctx, rd.Store, service.KindSaga, name+".")
 	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
@@ -81,9 +81,9 @@ func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
 	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of service %q", host, name)
 }
 
-// OrphanGateway returns the name of a gateway that still serves the service from a cached route that
-// is missing from the store, or "" if there is none.
-func (rd *Reader) OrphanGateway(name string) string {
+// GatewayWithOrphanedRoute names a gateway that has a cached route for the service although the store
+// has none. It returns "" if there is no such gateway.
+func (rd *Reader) GatewayWithOrphanedRoute(name string) string {
 	for _, g := range rd.Gateways.States() {
 		if slices.Contains(g.Orphaned, name) {
 			return g.Name
@@ -94,7 +94,7 @@ func (rd *Reader) OrphanGateway(name string) string {
 
 // NotFound returns the error for a service that is not deployed, with the most useful hint.
 func (rd *Reader) NotFound(ctx context.Context, name string) error {
-	if gateway := rd.OrphanGateway(name); gateway != "" {
+	if gateway := rd.GatewayWithOrphanedRoute(name); gateway != "" {
 		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
 			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
@@ -104,7 +104,7 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 			remove = "run `fairlead source static delete " + name + "`"
 		}
 		return errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
-			"%s is a %s service, not deployed by Fairlead", name, ownership.Adjective(owner))
+			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner))
 	}
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {
@@ -155,9 +155,9 @@ func editDistance(a, b string) int {
 	return row[len(b)]
 }
 
-// SelectLogs checks that the revision in q, if any, exists. It then lists in q.Retained the revisions
-// for which hosts should also send the saved logs of failed instances.
-func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.LogQuery) error {
+// PrepareLogQuery checks that the revision in q, if any, exists. It then adds to q the revisions for
+// which hosts should also send the saved logs of failed instances.
+func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *service.LogQuery) error {
 	revisions, err := rd.Revisions(ctx, q.Service)
 	if err != nil {
 		return err
@@ -170,7 +170,7 @@ func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.
 	for i, r := range revisions {
 		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.TargetsRevision(r.Name)
 		if requested || q.Revision != "" || q.Instance != "" {
-			q.Retained = append(q.Retained, r.UID)
+			q.SavedLogRevisionUIDs = append(q.SavedLogRevisionUIDs, r.UID)
 		}
 	}
 	return nil
@@ -179,7 +179,7 @@ func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.
 // Service holds the stored records of one deployed service, omitting any that are corrupt.
 type Service struct {
 	Desired   service.Desired
-	Catalog   service.Catalog
+	Catalog   service.Catalog // the last successfully applied state
 	Routes    service.Routes
 	Revisions []service.Revision
 	Sagas     []saga.Record
@@ -190,22 +190,22 @@ func (rd *Reader) Services(ctx context.Context) (map[string]*Service, error) {
 	all := map[string]*Service{}
 	lookup := func(name string) *Service { return cmp.Or(all[name], &Service{}) }
 	return all, cmp.Or(
-		each(ctx, rd.Store, service.KindDesired, func(d service.Desired) { all[d.Service] = &Service{Desired: d} }),
-		each(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { lookup(c.Service).Catalog = c }),
-		each(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { lookup(r.Service).Routes = r }),
-		each(ctx, rd.Store, service.KindRevision, func(r service.Revision) {
+		forEachRecord(ctx, rd.Store, service.KindDesired, func(d service.Desired) { all[d.Service] = &Service{Desired: d} }),
+		forEachRecord(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { lookup(c.Service).Catalog = c }),
+		forEachRecord(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { lookup(r.Service).Routes = r }),
+		forEachRecord(ctx, rd.Store, service.KindRevision, func(r service.Revision) {
 			s := lookup(r.Service)
 			s.Revisions = append(s.Revisions, r)
 		}),
-		each(ctx, rd.Store, service.KindSaga, func(r saga.Record) {
+		forEachRecord(ctx, rd.Store, service.KindSaga, func(r saga.Record) {
 			s := lookup(r.Owner)
 			s.Sagas = append(s.Sagas, r)
 		}),
 	)
 }
 
-// each calls visit for every stored record of a kind, decoded as T.
-func each[T any](ctx context.Context, st store.Store, kind string, visit func(T)) error {
+// forEachRecord calls visit for every stored record of a kind, decoded as T.
+func forEachRecord[T any](ctx context.Context, st store.Store, kind string, visit func(T)) error {
 	all, err := records.List[T](ctx, st, kind, "")
 	for _, v := range all {
 		visit(v)

@@ -75,11 +75,11 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 		s.Routes, _ = decode[service.Routes](d, &s.Corrupt)
 	case service.KindRevision:
 		if v, ok := decode[service.Revision](d, &s.Corrupt); ok {
-			s.Revisions = insert(s.Revisions, v, func(r service.Revision) int32 { return r.Number })
+			s.Revisions = insertSorted(s.Revisions, v, func(r service.Revision) int32 { return r.Number })
 		}
 	case service.KindSaga:
 		if v, ok := decode[saga.Record](d, &s.Corrupt); ok {
-			s.Sagas = insert(s.Sagas, v, func(r saga.Record) string { return r.ID })
+			s.Sagas = insertSorted(s.Sagas, v, func(r saga.Record) string { return r.ID })
 		}
 	case event.KindEvent:
 		s.Events = insertName(s.Events, d)
@@ -102,11 +102,11 @@ func decode[T any](d store.Document, corrupt *[]service.CorruptRecord) (service.
 // insertName adds the name and version of d to a list sorted by name.
 func insertName(list []service.Doc[string], d store.Document) []service.Doc[string] {
 	doc := service.Doc[string]{Value: d.Name, Version: d.Version}
-	return insert(list, doc, func(name string) string { return name })
+	return insertSorted(list, doc, func(name string) string { return name })
 }
 
-// insert adds v to a list sorted by key, replacing an element with the same key.
-func insert[T any, K cmp.Ordered](list []service.Doc[T], v service.Doc[T], key func(T) K) []service.Doc[T] {
+// insertSorted adds v to a list sorted by key, replacing an element with the same key.
+func insertSorted[T any, K cmp.Ordered](list []service.Doc[T], v service.Doc[T], key func(T) K) []service.Doc[T] {
 	i, found := slices.BinarySearchFunc(list, key(v.Value), func(d service.Doc[T], k K) int {
 		return cmp.Compare(key(d.Value), k)
 	})

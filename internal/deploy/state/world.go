@@ -44,21 +44,21 @@ func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecor
 			hosts = append(hosts, h.Value)
 		}
 	}
-	w := rd.hostsWorld(hosts)
+	w := rd.assembleHostState(hosts)
 	w.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
 	w.Incarnation, w.Sequence = rd.Store.Incarnation(), sequence
-	w.GatewayByHost, w.MayPick = service.GatewaysByHost(w.Gateways), rd.MayPick
+	w.GatewayByHost, w.StaleCallers = service.GatewaysByHost(w.Gateways), rd.StaleCallers
 	return w, nil
 }
 
-// hostsWorld combines the stored hosts (known) with their latest reports. It leaves out gateways.
-func (rd *Reader) hostsWorld(known []fleet.Host) *service.World {
+// assembleHostState combines the stored hosts with their latest reports. The result has no gateways.
+func (rd *Reader) assembleHostState(storedHosts []fleet.Host) *service.World {
 	w := &service.World{
 		Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{},
 		Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
 	}
 	retired := map[string]bool{} // keyed by host name
-	for _, h := range known {
+	for _, h := range storedHosts {
 		retired[h.Name] = h.Retired
 		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: h.Name}) {
 			w.Revoked[h.Name] = true
@@ -85,15 +85,15 @@ func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
 	return slices.DeleteFunc(known, func(h fleet.Host) bool { return h.Retired }), err
 }
 
-// MissingMembers returns warnings if no host or no gateway is connected. It ignores store errors.
-func (rd *Reader) MissingMembers(ctx context.Context) []string {
-	hosts := map[string]memberStatus{}
+// ConnectivityWarnings warns if no host or no gateway is connected. It ignores store errors.
+func (rd *Reader) ConnectivityWarnings(ctx context.Context) []string {
+	hosts := map[string]connectionStatus{}
 	for _, h := range rd.Hosts.States() {
-		hosts[h.Name] = memberStatus{h.Connected, h.SinceLastSeen}
+		hosts[h.Name] = connectionStatus{h.Connected, h.SinceLastSeen}
 	}
-	gateways := map[string]memberStatus{}
+	gateways := map[string]connectionStatus{}
 	for _, g := range rd.Gateways.States() {
-		gateways[g.Name] = memberStatus{g.Connected, g.SinceLastSeen}
+		gateways[g.Name] = connectionStatus{g.Connected, g.SinceLastSeen}
 	}
 	var out []string
 	if known, err := rd.ActiveHosts(ctx); err == nil {
@@ -113,28 +113,28 @@ func (rd *Reader) MissingMembers(ctx context.Context) []string {
 	return out
 }
 
-type memberStatus struct {
+type connectionStatus struct {
 	connected     bool
 	sinceLastSeen time.Duration
 }
 
-// warnIfNoneConnected returns a warning if no host or gateway (as given by role) is connected, or
-// else nil. effect describes the consequence, and names lists the registered members.
-func warnIfNoneConnected(role, effect string, names []string, statuses map[string]memberStatus) []string {
+// warnIfNoneConnected returns a warning if no entry in statuses is connected. role is "host" or
+// "gateway". consequence says what does not work as a result.
+func warnIfNoneConnected(role, consequence string, registeredNames []string, statuses map[string]connectionStatus) []string {
 	for _, s := range statuses {
 		if s.connected {
 			return nil
 		}
 	}
-	if len(names) == 0 {
-		return []string{fmt.Sprintf("no %s has joined, so %s; to add one: fairlead token create --role %s", role, effect, role)}
+	if len(registeredNames) == 0 {
+		return []string{fmt.Sprintf("no %s has joined, so %s; to add one: fairlead token create --role %s", role, consequence, role)}
 	}
-	for i, n := range names {
+	for i, n := range registeredNames {
 		if s, ok := statuses[n]; ok {
-			names[i] = fmt.Sprintf("%s was last seen %s ago", n, s.sinceLastSeen.Round(time.Second))
+			registeredNames[i] = fmt.Sprintf("%s was last seen %s ago", n, s.sinceLastSeen.Round(time.Second))
 		} else {
-			names[i] = n + " has not connected since the control plane started"
+			registeredNames[i] = n + " has not connected since the control plane started"
 		}
 	}
-	return []string{fmt.Sprintf("no %s is connected, so %s: %s", role, effect, strings.Join(names, ", "))}
+	return []string{fmt.Sprintf("no %s is connected, so %s: %s", role, consequence, strings.Join(registeredNames, ", "))}
 }

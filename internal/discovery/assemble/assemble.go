@@ -11,24 +11,21 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Member is one instance of a service, with its registry state and health verdict.
-type Member struct {
-	view.Endpoint // Weight does not include slow start
-	// Ramp is the slow start multiplier in thousandths. Settled is true once slow start has finished.
-	Ramp    int
-	Settled bool
-	// These fields come from the registry. The guard counts only members that have been ready and are
-	// neither terminating nor removed by their source.
+// Instance is one instance of a service, with its registry state and verdict.
+type Instance struct {
+	view.Endpoint       // Weight does not include slow start
+	SlowStartFactor int // weight multiplier, in thousandths
+	SlowStartDone   bool
+	// The instance's lifecycle state in the registry. Removed means that its source removed it.
 	EverReady, Terminating, Removed bool
 	// Overridden is set if an operator has taken the instance out of rotation.
 	Overridden bool
 }
 
-// endpoint returns the member as it is published with the given weight.
-func (m *Member) endpoint(weight int) view.Endpoint {
-	e := m.Endpoint
+func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
+	e := inst.Endpoint
 	e.Weight = weight
-	if weight == 0 && m.Overridden {
+	if weight == 0 && inst.Overridden {
 		e.RemovalReason = view.RemovedByOverride
 	} else if weight == 0 {
 		e.RemovalReason = view.RemovedByHealth
@@ -36,205 +33,210 @@ func (m *Member) endpoint(weight int) view.Endpoint {
 	return e
 }
 
-// counted reports whether the instance counts towards the service's healthy fraction.
-func (m *Member) counted() bool { return m.EverReady && !m.Terminating && !m.Removed }
+// countsForGuard reports whether the fraction guard includes the instance in its total.
+func (inst *Instance) countsForGuard() bool {
+	return inst.EverReady && !inst.Terminating && !inst.Removed
+}
 
-// Assembly is a service's newly built endpoint list (view), with the health problems found in it.
-type Assembly struct {
+// Result is a service's newly built view, with the health problems found while building it.
+type Result struct {
 	View view.Service
-	// Zones that just fell below the minimum healthy fraction, or recovered. Not published.
-	Tripped, Untripped []view.ZoneStatus
-	// NoneHealthy is true if the service has counted instances and all are ineligible.
+	// The zones whose fraction guard activated or reset with this view.
+	ActivatedGuards, ResetGuards []view.ZoneStatus
+	// NoneHealthy is true if the fraction guard counted some instances and all are ineligible.
 	NoneHealthy bool
 
-	base           []view.Endpoint // endpoints of the previous view; nil after a full assembly
-	changedIndexes []int32         // endpoints that may differ from base
+	oldEndpoints   []view.Endpoint // from the previous view; set only by AssembleIncremental
+	changedIndexes []int32         // indexes of the endpoints that may differ from oldEndpoints
 }
 
-// Assembler builds the successive endpoint lists (views) of one service. It remembers which zones
-// have too few healthy instances.
+// Assembler builds the successive views of one service.
 type Assembler struct {
 	Policy GuardPolicy
-	last   map[poolKey]guardState // as of the previous view
-	layout *layout                // nil if the last view cannot be amended
+	guards map[zoneSetKey]guardState // fraction guard states as of the latest view
+	cache  *viewCache                // nil if the next view must be built in full
 }
 
-// poolKey identifies the instances whose healthy fraction is checked together: those that serve one
-// class of requests (group) in one zone. zone is empty for merged small zones.
-type poolKey struct{ group, zone string }
+// zoneSetKey identifies a zoneSet by request group and zone. zone is empty for the set that combines
+// all zones with fewer than minZoneSize instances.
+type zoneSetKey struct{ group, zone string }
 
-// Assemble builds the view for a route from members sorted by ID. The publisher sets its version,
-// epoch and digest.
-func (a *Assembler) Assemble(r routetable.Route, members []Member) Assembly {
-	out := Assembly{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
-	weights := make([]int, len(members)) // per member: published weight, or absent
+// Assemble builds a service's view from its route and its instances, which must be sorted by ID. The
+// version, epoch and digest of Result.View are left unset.
+func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
+	out := Result{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
+	weights := make([]int, len(instances)) // per instance: published weight, or notInView
 	for i := range weights {
-		weights[i] = absent
+		weights[i] = notInView
 	}
-	states := map[poolKey]guardState{}
-	counted, in := 0, 0
-	next := newLayout(len(members))
-	for _, set := range routableSets(r) {
-		next.settled = append(next.settled, 0)
-		indexes := membersOf(members, set.allowed)
-		settled := slices.ContainsFunc(indexes, func(i int32) bool { m := &members[i]; return m.counted() && m.Verdict.InRotation() && m.Settled })
-		for _, g := range poolByZone(set.group, members, indexes) {
-			mark := a.applyGuard(&g, members, &out, states)
-			for _, i := range g.members {
-				if weights[i] == absent && members[i].ejected() {
+	states := map[zoneSetKey]guardState{}
+	counted, healthy := 0, 0
+	cache := newViewCache(len(instances))
+	for _, group := range requestGroups(r) {
+		cache.warmCounts = append(cache.warmCounts, 0)
+		indexes := indexesForRevisions(instances, group.revisions)
+		// Slow start applies only if some instance has finished it and can take the load.
+		anyWarm := slices.ContainsFunc(indexes, func(i int32) bool {
+			inst := &instances[i]
+			return inst.countsForGuard() && inst.Verdict.InRotation() && inst.SlowStartDone
+		})
+		for _, set := range splitByZone(group.name, instances, indexes) {
+			// The guard runs after all verdicts, so no scoring bug can bypass it.
+			status := a.applyGuard(&set, instances, &out, states)
+			for _, i := range set.indexes {
+				if weights[i] == notInView && instances[i].ejected() {
 					weights[i] = 0
 				}
 			}
-			for _, i := range g.served {
-				weights[i] = members[i].weight(settled, mark.DegradedConfidence)
+			for _, i := range set.serving {
+				weights[i] = instances[i].weight(anyWarm, status.DegradedConfidence)
 			}
-			counted, in = counted+mark.Counted, in+mark.InRotation
-			out.View.Zones = append(out.View.Zones, mark)
-			next.addPool(&g, mark, members, states[g.poolKey].tripped)
+			counted, healthy = counted+status.Counted, healthy+status.InRotation
+			out.View.Zones = append(out.View.Zones, status)
+			cache.addZoneSet(&set, status, instances, states[set.zoneSetKey].active)
 		}
 	}
-	a.last = states
-	out.NoneHealthy = counted > 0 && in == 0
+	a.guards = states
+	out.NoneHealthy = counted > 0 && healthy == 0
 	out.View.Empty = len(r.Splits) == 0 && !r.Deleted
-	out.View.Endpoints = next.endpoints(members, weights)
+	out.View.Endpoints = cache.buildEndpoints(instances, weights)
 	slices.SortFunc(out.View.Zones, func(x, y view.ZoneStatus) int {
 		return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone))
 	})
 	v := out.View
-	a.layout = next.setView(&v)
+	cache.setView(&v)
+	a.cache = cache
 	return out
 }
 
-// absent is the weight or index of a member that is not in the view.
-const absent = -1
+// notInView stands in for the weight or index of an instance that the view omits.
+const notInView = -1
 
-// endpoints returns an endpoint for each member whose weight is not absent, and records its index.
-func (r *layout) endpoints(members []Member, weights []int) []view.Endpoint {
+// buildEndpoints returns an endpoint with weights[i] for each instances[i], and fills in
+// c.endpointIndex. It skips instances whose weight is notInView.
+func (c *viewCache) buildEndpoints(instances []Instance, weights []int) []view.Endpoint {
 	n := 0
 	for _, w := range weights {
-		if w != absent {
+		if w != notInView {
 			n++
 		}
 	}
 	out := make([]view.Endpoint, 0, n)
 	for i, w := range weights {
-		if w != absent {
-			r.endpointIndex[i], out = int32(len(out)), append(out, members[i].endpoint(w))
+		if w != notInView {
+			c.endpointIndex[i], out = int32(len(out)), append(out, instances[i].endpointWithWeight(w))
 		}
 	}
 	return out
 }
 
-// weight returns the nonzero routing weight of an instance. It is reduced for slow start only if
-// settled is true, meaning that some instance has finished slow start. If ignoreHealth is true, the
-// instance gets the full weight.
-func (m *Member) weight(settled, ignoreHealth bool) int {
-	w := m.Weight
+// weight returns the instance's nonzero routing weight. With ignoreHealth, it is the full weight.
+func (inst *Instance) weight(applySlowStart, ignoreHealth bool) int {
+	w := inst.Weight
 	if w == 0 { // not evaluated yet, which does not imply unhealthy
 		w = view.FullWeight
 	}
 	switch {
 	case ignoreHealth:
 		return view.FullWeight
-	case settled:
-		return max(w*m.Ramp/1000, 1)
+	case applySlowStart:
+		return max(w*inst.SlowStartFactor/1000, 1)
 	}
 	return w
 }
 
-// ejected reports whether poor health or an operator is all that keeps traffic from the instance.
-func (m *Member) ejected() bool { return !m.Verdict.InRotation() && !m.Terminating && !m.Removed }
-
-// routableSet names a class of requests (group) and the revisions that are allowed to serve it.
-type routableSet struct {
-	group   string
-	allowed []string
+// ejected reports whether the instance is ineligible but neither terminating nor removed.
+func (inst *Instance) ejected() bool {
+	return !inst.Verdict.InRotation() && !inst.Terminating && !inst.Removed
 }
 
-// routableSets returns each class of requests in a route, with the revisions that may serve it.
-func routableSets(r routetable.Route) (all []routableSet) {
+// requestGroup names a request group and the revisions that may serve it.
+type requestGroup struct {
+	name      string
+	revisions []string
+}
+
+// requestGroups returns the distinct request groups of a route.
+func requestGroups(r routetable.Route) (groups []requestGroup) {
 	for _, s := range r.Splits {
-		i := slices.IndexFunc(all, func(x routableSet) bool { return x.group == s.Group })
+		i := slices.IndexFunc(groups, func(x requestGroup) bool { return x.name == s.Group })
 		if i < 0 {
-			all = append(all, routableSet{s.Group, s.Allowed})
+			groups = append(groups, requestGroup{s.Group, s.Allowed})
 			continue
 		}
-		all[i].allowed = slices.Concat(all[i].allowed, s.Allowed)
+		groups[i].revisions = slices.Concat(groups[i].revisions, s.Allowed)
 	}
-	return all
+	return groups
 }
 
-// membersOf returns the indexes of the members that run one of the revisions.
-func membersOf(members []Member, revisions []string) []int32 {
-	indexes := make([]int32, 0, len(members))
-	for i := range members {
-		if slices.Contains(revisions, members[i].Revision) {
+// indexesForRevisions returns the indexes of the instances that run one of the revisions.
+func indexesForRevisions(instances []Instance, revisions []string) []int32 {
+	indexes := make([]int32, 0, len(instances))
+	for i := range instances {
+		if slices.Contains(revisions, instances[i].Revision) {
 			indexes = append(indexes, int32(i))
 		}
 	}
 	return indexes
 }
 
-// pool is a set of instances whose healthy fraction is checked together: those that serve one request
-// group in one zone, or in several small zones.
-type pool struct {
-	poolKey
-	members []int32 // indexes into the service's members
-	counted int     // members that count towards the healthy fraction
-	served  []int32 // indexes of the members that receive traffic
+// zoneSet is the unit that the fraction guard checks: a request group's instances in one zone. Zones
+// with fewer than minZoneSize instances are combined into one zoneSet.
+type zoneSet struct {
+	zoneSetKey
+	indexes    []int32 // indexes into the service's instances
+	numCounted int     // instances that the fraction guard counts; zero for combined zones
+	serving    []int32 // indexes of the instances that receive traffic
 }
 
-// poolByZone groups the members at the given indexes by zone. Small zones are merged, because the
-// healthy fraction of one or two instances is not meaningful.
-func poolByZone(group string, members []Member, indexes []int32) (all []pool) {
+// splitByZone divides the instances at the given indexes by zone. Small zones are combined, because
+// the healthy fraction of one or two instances is not meaningful.
+func splitByZone(group string, instances []Instance, indexes []int32) (sets []zoneSet) {
 	for _, i := range indexes {
-		m := &members[i]
-		at := slices.IndexFunc(all, func(g pool) bool { return g.zone == m.Zone })
+		inst := &instances[i]
+		at := slices.IndexFunc(sets, func(set zoneSet) bool { return set.zone == inst.Zone })
 		if at < 0 {
-			at = len(all)
-			all = append(all, pool{poolKey: poolKey{group, m.Zone}})
+			at = len(sets)
+			sets = append(sets, zoneSet{zoneSetKey: zoneSetKey{group, inst.Zone}})
 		}
-		all[at].members = append(all[at].members, i)
-		if m.counted() {
-			all[at].counted++
+		sets[at].indexes = append(sets[at].indexes, i)
+		if inst.countsForGuard() {
+			sets[at].numCounted++
 		}
 	}
-	shared := pool{poolKey: poolKey{group: group}}
-	all = slices.DeleteFunc(all, func(g pool) bool {
-		small := g.counted < minZoneSize
+	combined := zoneSet{zoneSetKey: zoneSetKey{group: group}}
+	sets = slices.DeleteFunc(sets, func(set zoneSet) bool {
+		small := set.numCounted < minZoneSize
 		if small {
-			shared.members = append(shared.members, g.members...)
+			combined.indexes = append(combined.indexes, set.indexes...)
 		}
 		return small
 	})
-	if len(shared.members) > 0 {
-		all = append(all, shared)
+	if len(combined.indexes) > 0 {
+		sets = append(sets, combined)
 	}
-	return all
+	return sets
 }
 
-// Floor returns the minimum healthy fraction to publish with the latest view. It returns NoFloor if
-// the policy or an operator allows unhealthy instances to be ejected however few remain.
-func (a *Assembler) Floor() view.GuardFloor {
-	if a.Policy.Mode == Honor {
+// GuardFloor returns the minimum healthy fraction to publish with the latest view. It returns NoFloor
+// if the policy or an operator allows all unhealthy instances to be ejected.
+func (a *Assembler) GuardFloor() view.GuardFloor {
+	if a.Policy.Mode == HonorVerdicts {
 		return view.NoFloor
 	}
-	for _, m := range a.last {
-		if m.tripped && !m.mark.DegradedConfidence { // an operator accepted the removals
+	for _, state := range a.guards {
+		if state.active && !state.status.DegradedConfidence { // an operator accepted the removals
 			return view.NoFloor
 		}
 	}
 	return view.GuardFloor(a.Policy.Fraction)
 }
 
-// DiffFrom returns the difference from an earlier view. If the assembly was amended from that view,
-// only the amended endpoints are compared.
-func (a *Assembly) DiffFrom(from *view.Service) viewdiff.Diff {
-	if from == nil || a.base == nil || !sameSlice(from.Endpoints, a.base) {
-		return viewdiff.Between(from, &a.View)
+// DiffFrom returns the changes from oldView, which may be nil, to the new view.
+func (r *Result) DiffFrom(oldView *view.Service) viewdiff.Diff {
+	// changedIndexes applies only to the very slice that was updated.
+	if old := r.oldEndpoints; oldView == nil || len(old) == 0 || len(old) != len(oldView.Endpoints) || &old[0] != &oldView.Endpoints[0] {
+		return viewdiff.Between(oldView, &r.View)
 	}
-	return viewdiff.BetweenAt(from, &a.View, a.changedIndexes)
+	return viewdiff.BetweenAt(oldView, &r.View, r.changedIndexes) // compare only the updated endpoints
 }
-
-// sameSlice reports whether a and b are the same non-empty slice.
-func sameSlice(a, b []view.Endpoint) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }

@@ -2,6 +2,7 @@ package assemble
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
@@ -11,113 +12,193 @@ import (
 type GuardMode string
 
 const (
-	// ServeAll, the default, ignores health: all counted instances get equal weight, and the zone is
-	// marked as degraded.
+	// ServeAll, the default, ignores health while too few instances are healthy. Healthy and unhealthy
+	// instances get equal weight.
 	ServeAll GuardMode = "serve-all"
-	// HoldForOperator retains the instances that were in rotation when the guard tripped, until an
-	// operator decides. See [Assembler.Decide].
+	// HoldForOperator suspends ejections until an operator accepts them with [Assembler.Decide].
 	HoldForOperator GuardMode = "hold"
-	// Honor ejects unhealthy instances even if none remain.
-	Honor GuardMode = "honor"
+	// HonorVerdicts ejects unhealthy instances even if none remain.
+	HonorVerdicts GuardMode = "honor"
 )
 
-// GuardPolicy is a service's minimum healthy fraction.
+// GuardPolicy configures when a service's fraction guard activates and what it then does.
 type GuardPolicy struct {
-	// Fraction applies per request group and zone, in thousandths. Zero means 500.
+	// Fraction is the minimum share of healthy instances per request group and zone, in thousandths.
+	// Zero means 500.
 	Fraction int       `json:"fraction,omitempty"`
-	Mode     GuardMode `json:"mode,omitempty"` // empty means serve-all
+	Mode     GuardMode `json:"mode,omitempty"` // empty means ServeAll
 }
 
 const (
-	// recoveryMargin is how far above the fraction a tripped guard resets, in thousandths. It prevents
-	// flapping.
+	// recoveryMargin prevents flapping: an active fraction guard resets only when the healthy fraction
+	// exceeds the minimum by this many thousandths.
 	recoveryMargin = 100
-	minZoneSize    = 3 // zones with fewer counted instances share a pool
+	minZoneSize    = 3 // the fraction guard checks zones with fewer instances together
 )
 
-// applyGuard selects the instances of g that receive traffic. If too few are healthy, the policy may
-// keep unhealthy ones. It saves the result in states, and notes in out if such a shortage began or
-// ended. It runs after all health verdicts, so no scoring bug can bypass it.
-func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states map[poolKey]guardState) view.ZoneStatus {
-	mark := view.ZoneStatus{Group: g.group, Zone: g.zone}
-	counted, in := make([]int32, 0, len(g.members)), make([]int32, 0, len(g.members))
-	for _, i := range g.members {
-		m := &members[i]
-		if !m.counted() {
+// applyGuard runs the fraction guard on set and returns the zone status to publish. It fills in
+// set.serving, saves the guard's state in newStates, and adds any activation or reset to result.
+func (a *Assembler) applyGuard(set *zoneSet, instances []Instance, result *Result, newStates map[zoneSetKey]guardState) view.ZoneStatus {
+	status := view.ZoneStatus{Group: set.group, Zone: set.zone}
+	counted, healthy := make([]int32, 0, len(set.indexes)), make([]int32, 0, len(set.indexes))
+	for _, i := range set.indexes {
+		inst := &instances[i]
+		if !inst.countsForGuard() {
 			continue
 		}
 		counted = append(counted, i)
-		if m.Verdict.InRotation() {
-			in = append(in, i)
+		if inst.Verdict.InRotation() {
+			healthy = append(healthy, i)
 		}
 	}
-	mark.Counted, mark.InRotation = len(counted), len(in)
-	g.served = in
-	prev := a.previousState(g, members)
-	if !a.trips(len(in), len(counted), prev.tripped) {
-		if prev.tripped {
-			out.Untripped = append(out.Untripped, mark)
+	status.Counted, status.InRotation = len(counted), len(healthy)
+	set.serving = healthy
+	prev := a.previousGuardState(set, instances)
+	if !a.tooFewHealthy(len(healthy), len(counted), prev.active) {
+		if prev.active {
+			result.ResetGuards = append(result.ResetGuards, status)
 		}
-		states[g.poolKey] = a.untrippedState(g, members, in)
-		return mark
+		newStates[set.zoneSetKey] = a.inactiveGuardState(set, instances, healthy)
+		return status
 	}
 	holdMode := a.Policy.Mode == HoldForOperator
-	honored := a.Policy.Mode == Honor || holdMode && prev.decision == Accepted
-	mark.DegradedConfidence = !honored
-	if !prev.tripped {
-		out.Tripped = append(out.Tripped, mark)
+	honored := a.Policy.Mode == HonorVerdicts || holdMode && prev.decision == Accepted
+	status.DegradedConfidence = !honored
+	if !prev.active {
+		result.ActivatedGuards = append(result.ActivatedGuards, status)
 	}
-	prev.tripped = true
+	prev.active = true
 	switch {
 	case honored:
 	case holdMode:
-		if prev.served == nil { // the previous rotation is unknown, so retain all
-			prev.served = idsOf(members, counted)
+		if prev.keptIDs == nil { // the previous rotation is unknown, so retain all
+			prev.keptIDs = instanceIDs(instances, counted)
 		}
-		g.served = slices.DeleteFunc(counted, func(i int32) bool { return !prev.served[members[i].ID] && !members[i].Verdict.InRotation() })
+		set.serving = slices.DeleteFunc(counted, func(i int32) bool { return !prev.keptIDs[instances[i].ID] && !instances[i].Verdict.InRotation() })
 	default:
-		g.served = counted
+		set.serving = counted
 	}
-	prev.mark, prev.numServed, prev.pooled = mark, len(g.served), a.pooledZones(g, members)
-	states[g.poolKey] = prev
-	return mark
+	prev.status, prev.numServing, prev.combinedZones = status, len(set.serving), a.combinedZones(set, instances)
+	newStates[set.zoneSetKey] = prev
+	return status
 }
 
-// guardState remembers whether a pool (a zone, or merged small zones) has too few healthy instances,
-// and what an operator decided about ejecting the unhealthy ones.
+// guardState is the state of the fraction guard for one zoneSet.
 type guardState struct {
-	tripped   bool            // too few instances are healthy
-	served    map[string]bool // HoldForOperator: IDs in rotation before that; nil if unknown
-	decision  Decision
-	covers    map[string]bool // IDs whose ejection was accepted; nil means all
-	pooled    map[string]bool // the small zones in this pool; nil if unknown
-	mark      view.ZoneStatus // the pool's published instance counts
-	numServed int             // instances that receive traffic
+	active        bool            // too few instances are healthy
+	keptIDs       map[string]bool // in HoldForOperator mode, the instances to keep in rotation; nil if unknown
+	decision      Decision
+	ejectableIDs  map[string]bool // instances whose ejection an operator accepted; nil means all
+	combinedZones map[string]bool // names of the zones that the set combines; nil if unknown
+	status        view.ZoneStatus // the published instance counts
+	numServing    int             // instances that receive traffic
 }
 
-func idsOf(members []Member, indexes []int32) map[string]bool {
+func instanceIDs(instances []Instance, indexes []int32) map[string]bool {
 	out := make(map[string]bool, len(indexes))
 	for _, i := range indexes {
-		out[members[i].ID] = true
+		out[instances[i].ID] = true
 	}
 	return out
 }
 
-// untrippedState returns the state to remember for g while enough of its instances are healthy. in
-// holds the indexes of the members that are in rotation.
-func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardState {
+// inactiveGuardState returns the fraction guard state for a set that has enough healthy instances.
+func (a *Assembler) inactiveGuardState(set *zoneSet, instances []Instance, healthyIndexes []int32) guardState {
 	if a.Policy.Mode != HoldForOperator {
 		return guardState{}
 	}
-	return guardState{served: idsOf(members, in), pooled: a.pooledZones(g, members)}
+	return guardState{keptIDs: instanceIDs(instances, healthyIndexes), combinedZones: a.combinedZones(set, instances)}
 }
 
-// trips reports whether the fraction of instances in rotation, in/counted, is below the policy's
-// minimum. If it was already too low (tripped), the minimum is raised by recoveryMargin.
-func (a *Assembler) trips(in, counted int, tripped bool) bool {
+// tooFewHealthy reports whether healthy/total is below the policy's minimum. If guardActive is true,
+// the minimum is raised by recoveryMargin.
+func (a *Assembler) tooFewHealthy(healthy, total int, guardActive bool) bool {
 	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
-	if tripped {
+	if guardActive {
 		fraction = min(fraction+recoveryMargin, 1000)
 	}
-	return counted > 0 && in*1000 < fraction*counted
+	return total > 0 && healthy*1000 < fraction*total
+}
+
+// Decision is an operator's answer to whether to eject unhealthy instances when few would remain.
+type Decision string
+
+const (
+	Undecided Decision = ""
+	// Accepted removes the unhealthy instances from rotation.
+	Accepted Decision = "accepted"
+	// Declined keeps the unhealthy instances in rotation.
+	Declined Decision = "declined"
+)
+
+// ActiveGuard describes a fraction guard that is active because too few of a request group's
+// instances in a zone are healthy.
+type ActiveGuard struct {
+	view.ZoneStatus
+	// NumServing is the number of instances that still receive traffic.
+	NumServing int
+	Decision   Decision
+	// KeptIDs lists the instances kept in rotation in HoldForOperator mode, sorted.
+	KeptIDs []string
+	// EjectableIDs limits an Accepted decision to these instances, sorted. Empty means no limit.
+	EjectableIDs []string
+}
+
+// ActiveGuards returns the service's active fraction guards, sorted by request group and zone.
+func (a *Assembler) ActiveGuards() (guards []ActiveGuard) {
+	for _, state := range a.guards {
+		if !state.active {
+			continue
+		}
+		g := ActiveGuard{ZoneStatus: state.status, NumServing: state.numServing}
+		if a.Policy.Mode == HoldForOperator {
+			g.Decision, g.KeptIDs = state.decision, slices.Sorted(maps.Keys(state.keptIDs))
+			g.EjectableIDs = slices.Sorted(maps.Keys(state.ejectableIDs))
+		}
+		guards = append(guards, g)
+	}
+	slices.SortFunc(guards, func(x, y ActiveGuard) int { return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone)) })
+	return guards
+}
+
+// updateGuardCounts saves new instance counts for an active fraction guard.
+func (a *Assembler) updateGuardCounts(status view.ZoneStatus) {
+	key := zoneSetKey{status.Group, status.Zone}
+	state := a.guards[key]
+	if state.status = status; !status.DegradedConfidence { // only healthy instances are served
+		state.numServing = status.InRotation
+	}
+	a.guards[key] = state
+}
+
+// Decide records an operator's decision on the ejections that a fraction guard has suspended. The
+// decision lasts until the guard resets. Decide returns false unless the guard for the request group
+// and zone is active in HoldForOperator mode.
+func (a *Assembler) Decide(group, zone string, d Decision) bool {
+	key := zoneSetKey{group, zone}
+	state := a.guards[key]
+	if !state.active || a.Policy.Mode != HoldForOperator {
+		return false
+	}
+	state.decision, state.ejectableIDs = d, nil
+	a.guards[key] = state
+	return true
+}
+
+// Restore loads an active fraction guard that an earlier leader saved.
+func (a *Assembler) Restore(g ActiveGuard) {
+	state := guardState{active: true, keptIDs: make(map[string]bool, len(g.KeptIDs)), decision: g.Decision, status: g.ZoneStatus, numServing: g.NumServing}
+	for _, id := range g.KeptIDs {
+		state.keptIDs[id] = true
+	}
+	for _, id := range g.EjectableIDs {
+		if state.ejectableIDs == nil {
+			state.ejectableIDs = map[string]bool{}
+		}
+		state.ejectableIDs[id] = true
+	}
+	if a.guards == nil {
+		a.guards = map[zoneSetKey]guardState{}
+	}
+	a.guards[zoneSetKey{g.Group, g.Zone}] = state
 }

@@ -1,80 +1,77 @@
 package assemble
 
-// previousState returns g's state as of the previous view. In HoldForOperator mode, an operator's
-// decision about ejections follows a zone that is merged with other small zones or split from them,
-// as long as the decision covers all unhealthy instances.
-func (a *Assembler) previousState(g *pool, members []Member) guardState {
-	prev := a.last[g.poolKey]
+// previousGuardState returns the fraction guard state that set carries over from the previous view.
+func (a *Assembler) previousGuardState(set *zoneSet, instances []Instance) guardState {
+	prev := a.guards[set.zoneSetKey]
 	if a.Policy.Mode != HoldForOperator {
 		return prev
 	}
-	if a.membersMoved(g, members) {
-		return a.inheritState(g, members)
+	if a.zonesRegrouped(set, instances) {
+		return a.inheritGuardState(set, instances)
 	}
-	return prev.recheckDecision(g, members)
+	return prev.recheckDecision(set, instances)
 }
 
-// previousPool returns the state and key under which the previous view checked a zone's healthy
-// fraction, alone or merged with other small zones. known is false if the zone is not found.
-func (a *Assembler) previousPool(group, zone string) (m guardState, at poolKey, known bool) {
-	at = poolKey{group, zone}
-	if m, known = a.last[at]; known {
-		return m, at, true
+// lookupGuard returns the saved fraction guard state that covers a zone, and its key in a.guards.
+func (a *Assembler) lookupGuard(group, zone string) (state guardState, key zoneSetKey, found bool) {
+	key = zoneSetKey{group, zone}
+	if state, found = a.guards[key]; found {
+		return state, key, true
 	}
-	at = poolKey{group: group}
-	m, known = a.last[at]
-	return m, at, known && m.pooled[zone]
+	key = zoneSetKey{group: group}
+	state, found = a.guards[key]
+	return state, key, found && state.combinedZones[zone]
 }
 
-// pooledZones returns the names of the small zones that were merged into g. It returns nil if g is an
-// ordinary zone or the guard mode is not HoldForOperator.
-func (a *Assembler) pooledZones(g *pool, members []Member) map[string]bool {
-	if a.Policy.Mode != HoldForOperator || g.zone != "" {
+// combinedZones returns the names of the zones that set combines. It returns nil if the set is for a
+// single large zone, or if the mode is not HoldForOperator.
+func (a *Assembler) combinedZones(set *zoneSet, instances []Instance) map[string]bool {
+	if a.Policy.Mode != HoldForOperator || set.zone != "" {
 		return nil
 	}
 	zones := map[string]bool{}
-	for _, i := range g.members {
-		zones[members[i].Zone] = true
+	for _, i := range set.indexes {
+		zones[instances[i].Zone] = true
 	}
 	return zones
 }
 
-// membersMoved reports whether a zone in g was just merged with, or split from, the small zones.
-func (a *Assembler) membersMoved(g *pool, members []Member) bool {
-	for _, i := range g.members {
-		if _, at, known := a.previousPool(g.group, members[i].Zone); known && at != g.poolKey {
+// zonesRegrouped reports whether any zone in set belonged to another zoneSet in the previous view.
+func (a *Assembler) zonesRegrouped(set *zoneSet, instances []Instance) bool {
+	for _, i := range set.indexes {
+		if _, key, found := a.lookupGuard(set.group, instances[i].Zone); found && key != set.zoneSetKey {
 			return true
 		}
 	}
 	return false
 }
 
-// inheritState returns g's state after zones were merged or split. An operator's earlier decision
-// about ejections carries over, unless another unhealthy instance now needs one.
-func (a *Assembler) inheritState(g *pool, members []Member) guardState {
-	next := guardState{served: map[string]bool{}, covers: map[string]bool{}}
+// inheritGuardState derives the fraction guard state of set from the sets that its zones belonged to
+// before. Operator decisions carry over only if they cover every pending ejection.
+func (a *Assembler) inheritGuardState(set *zoneSet, instances []Instance) guardState {
+	next := guardState{keptIDs: map[string]bool{}, ejectableIDs: map[string]bool{}}
 	needsDecision, declined, accepted := false, false, false
-	for _, i := range g.members {
-		m := &members[i]
-		if !m.counted() {
+	for _, i := range set.indexes {
+		inst := &instances[i]
+		if !inst.countsForGuard() {
 			continue
 		}
-		prev, _, known := a.previousPool(g.group, m.Zone)
-		if !known {
+		prev, _, found := a.lookupGuard(set.group, inst.Zone)
+		if !found {
 			prev = guardState{}
 		}
-		wasAccepted := prev.tripped && prev.decision == Accepted && (prev.covers == nil || prev.covers[m.ID])
-		served := !known || prev.served == nil || prev.served[m.ID]
-		switch out := !m.Verdict.InRotation(); {
+		wasAccepted := prev.active && prev.decision == Accepted && (prev.ejectableIDs == nil || prev.ejectableIDs[inst.ID])
+		served := !found || prev.keptIDs == nil || prev.keptIDs[inst.ID]
+		switch out := !inst.Verdict.InRotation(); {
 		case out && wasAccepted:
-			next.covers[m.ID], accepted = true, true
+			next.ejectableIDs[inst.ID], accepted = true, true
 		case out && !served: // already ejected
-			next.covers[m.ID] = true
-		case !out || prev.tripped && prev.decision == Declined:
-			next.served[m.ID] = true
+			next.ejectableIDs[inst.ID] = true
+		case !out || prev.active && prev.decision == Declined:
+			next.keptIDs[inst.ID] = true
 			declined = declined || out
 		default:
-			next.served[m.ID], needsDecision = true, true
+			next.keptIDs[inst.ID], needsDecision = true, true
 		}
 	}
 	switch {
@@ -85,26 +82,26 @@ func (a *Assembler) inheritState(g *pool, members []Member) guardState {
 		next.decision = Accepted
 		return next
 	}
-	next.covers = nil
+	next.ejectableIDs = nil
 	return next
 }
 
-// recheckDecision revokes an approval of ejections, carried over from another pool, if other
-// instances are now unhealthy too. Those stay in rotation until an operator decides.
-func (m guardState) recheckDecision(g *pool, members []Member) guardState {
-	if m.decision != Accepted || m.covers == nil {
-		return m
+// recheckDecision returns the state with an Accepted decision reset to Undecided if an instance
+// outside ejectableIDs is now unhealthy.
+func (s guardState) recheckDecision(set *zoneSet, instances []Instance) guardState {
+	if s.decision != Accepted || s.ejectableIDs == nil {
+		return s
 	}
 	served, needsDecision := map[string]bool{}, false
-	for _, i := range g.members {
-		x := &members[i]
-		if covered := m.covers[x.ID]; x.counted() && (x.Verdict.InRotation() || !covered) {
-			served[x.ID] = true
-			needsDecision = needsDecision || !x.Verdict.InRotation()
+	for _, i := range set.indexes {
+		inst := &instances[i]
+		if covered := s.ejectableIDs[inst.ID]; inst.countsForGuard() && (inst.Verdict.InRotation() || !covered) {
+			served[inst.ID] = true
+			needsDecision = needsDecision || !inst.Verdict.InRotation()
 		}
 	}
 	if needsDecision {
-		m.decision, m.served, m.covers = Undecided, served, nil
+		s.decision, s.keptIDs, s.ejectableIDs = Undecided, served, nil
 	}
-	return m
+	return s
 }

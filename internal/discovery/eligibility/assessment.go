@@ -7,27 +7,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// assessment summarizes an instance's probes, self-reports and request results at one moment. Peers
-// are the service's other instances, and reporters are the clients that report results.
+// assessment summarizes an instance's evidence at one tick. Peers are the service's other instances.
+// Reporters are the clients that report request outcomes.
 type assessment struct {
 	probesStale, selfStale, outcomesStale, allStale bool
 
 	probeFailureRate Permille
 	errorRate        Permille // of requests
 	excessRate       Permille // errorRate minus peerErrorRate, at least 0
-	compared         bool     // whether peerErrorRate is available
-	peerErrorRate    Permille // for the same reporters
-	count            uint32   // request results in the last 10 to 20 seconds
-	unanswered       uint32   // requests in count that got no response
-	reporters        outcome.Sketch
-	failingReporters outcome.Sketch // reporters with more failures here than on peers
+	hasPeerRate      bool     // whether peerErrorRate is known
+	peerErrorRate    Permille // error rate that this instance's reporters see on its peers
+	recentRequests   uint32   // in the last 10 to 20 seconds
+	unanswered       uint32   // recent requests that got no response
+	reporters        outcome.ClientSet
+	failingReporters outcome.ClientSet // reporters with more failures here than on peers
 	enoughTraffic    bool
-	quorum           bool // enough reporters see failures
+	quorum           bool // a gateway or a quarter of the reporters see failures
 
-	accumulated     bool     // traffic is low, so the rates cover all requests since failures began
-	recentErrorRate Permille // the failure rate of the last seconds, even if accumulated
+	usesFailureRun  bool     // errorRate covers all requests since failures began, as traffic is low
+	recentErrorRate Permille // error rate of the last few seconds only
 	significant     bool     // the difference from the peers is not chance
-	corroborated    bool     // the evidence does not depend on one workload identity
+	corroborated    bool     // the failures are not all from one client identity
 }
 
 // assess computes the instance's failure rates and the freshness of its signals at tick now.
@@ -35,8 +35,8 @@ func (s *State) assess(c *Params, now int64) assessment {
 	stale := func(last int64) bool { return last == 0 || now-last > int64(c.StaleAfter) }
 	a := assessment{
 		probesStale: stale(s.Probes.Last), selfStale: stale(s.Self.At), outcomesStale: stale(s.Outcomes.Last),
-		probeFailureRate: share(s.Probes.Failed, s.Probes.Total),
-		errorRate:        share(s.Outcomes.Failed, s.Outcomes.Results),
+		probeFailureRate: ratio(s.Probes.Failed, s.Probes.Total),
+		errorRate:        ratio(s.Outcomes.Failed, s.Outcomes.Results),
 	}
 	// If outcomes are the only signal, a lack of traffic does not make the instance stale.
 	a.allStale = a.probesStale && a.selfStale && a.outcomesStale && (c.Profile.Probe || c.Profile.Self)
@@ -46,105 +46,104 @@ func (s *State) assess(c *Params, now int64) assessment {
 	if s.Verdict != Ineligible {
 		at = s.Outcomes.At
 	}
-	a.count, a.unanswered, a.reporters, a.failingReporters = s.Outcomes.recent(at)
-	a.enoughTraffic = !a.outcomesStale && a.count >= c.MinRequestVolume
-	a.peerErrorRate = share(s.Outcomes.Expected, s.Outcomes.Compared)
+	a.recentRequests, a.unanswered, a.reporters, a.failingReporters = s.Outcomes.recentTotals(at)
+	a.enoughTraffic = !a.outcomesStale && a.recentRequests >= c.MinRequestVolume
+	a.peerErrorRate = ratio(s.Outcomes.Expected, s.Outcomes.Compared)
 	// Require a peer comparison for half of the results, so that a few reporters cannot set the
 	// baseline for all.
-	a.compared = s.Outcomes.Compared > 0 && 2*s.Outcomes.Compared >= s.Outcomes.Results
+	a.hasPeerRate = s.Outcomes.Compared > 0 && 2*s.Outcomes.Compared >= s.Outcomes.Results
 	a.quorum = a.failingReporters != 0 && 4*a.failingReporters.Count() >= a.reporters.Count()
 	a.recentErrorRate = a.errorRate
 	if s.Outcomes.Episode != nil {
-		a.addEpisode(c, s)
+		a.applyFailureRun(c, s)
 	}
 	a.excessRate = a.errorRate - min(a.peerErrorRate, a.errorRate)
 	return a
 }
 
-// addEpisode updates a from the requests since the instance began to fail more than its peers.
-func (a *assessment) addEpisode(c *Params, s *State) {
+// applyFailureRun compares the instance's run of failures with the other instances' results, and sets
+// whether the difference is significant. At low traffic, it also takes the error rate from that run.
+func (a *assessment) applyFailureRun(c *Params, s *State) {
 	e := s.Outcomes.Episode
-	enough := s.Outcomes.Last-e.Start >= window && e.Results >= uint64(c.MinRequestVolume/lowTrafficDivisor)
+	enough := s.Outcomes.Last-e.Start >= windowSeconds && e.Results >= uint64(c.MinRequestVolume/lowTrafficDivisor)
 	var discount uint64
 	if s.HalfOpenSince != 0 {
 		enough, discount = e.Failed >= halfOpenFailures, halfOpenZDiscount
 	}
-	a.significant = e.exceedsBaseline(e.Sample, outlierZ-discount)
-	a.corroborated = e.corroborated(c, corroborationZ-discount)
+	a.significant = e.exceedsBaseline(e.Sample, outlierZScore-discount)
+	a.corroborated = e.corroborated(c, corroborationZScore-discount)
 	if len(e.Sources) > 0 && e.Sources[0].IsGateway() { // a gateway represents many clients
 		a.quorum = true
 	}
-	a.accumulated = !a.outcomesStale && !a.enoughTraffic && a.count > 0 && enough
-	if a.accumulated {
+	a.usesFailureRun = !a.outcomesStale && !a.enoughTraffic && a.recentRequests > 0 && enough
+	if a.usesFailureRun {
 		a.errorRate = failureRate(e.Sample)
 	}
-	if a.accumulated || !a.compared {
-		a.peerErrorRate, a.compared = e.baseline(e.Sample), e.PeerResults > 0
+	if a.usesFailureRun || !a.hasPeerRate {
+		a.peerErrorRate, a.hasPeerRate = e.baseline(e.Sample), e.PeerResults > 0
 	}
 }
 
-// lowTrafficDivisor lowers the number of results needed for an ejection (MinRequestVolume) after ten
-// seconds of failures, because clients that eject an instance locally send it few requests.
+// lowTrafficDivisor divides Contract.MinRequestVolume once an instance has failed for ten seconds.
+// Clients avoid a failing instance, so it might never get enough requests to be ejected.
 const lowTrafficDivisor = 5
 
-// degraded reports whether requests fail often enough to lower the weight. It applies hysteresis to
+// shouldLowerWeight reports whether requests fail often enough to lower the weight. It applies hysteresis to
 // keep the weight stable.
-func (a *assessment) degraded(c *Params, s *State) bool {
+func (a *assessment) shouldLowerWeight(c *Params, s *State) bool {
 	failing := min(a.errorRate, a.recentErrorRate) >= c.DegradedThreshold && a.significant && a.corroborated
 	if s.Rule == ElevatedErrors {
 		// Weakening evidence keeps the weight low, but strong evidence from one workload does not.
 		failing = a.errorRate >= c.RecoveryThreshold && (a.corroborated || !a.significant)
 	}
-	return (a.enoughTraffic || a.accumulated) && failing && a.compared && a.excessRate >= c.OutlierMargin/2 && a.quorum
+	return (a.enoughTraffic || a.usesFailureRun) && failing && a.hasPeerRate && a.excessRate >= c.OutlierMargin/2 && a.quorum
 }
 
 // probesOverruled reports whether enough requests succeeded to outweigh failing probes. Those
 // successes stop counting once a probe arrives more than 20 seconds after them.
 func (s *State) probesOverruled() bool {
-	return s.Outcomes.LastHealthy != 0 && s.Probes.Last <= s.Outcomes.LastHealthy+2*window
+	return s.Outcomes.LastHealthy != 0 && s.Probes.Last <= s.Outcomes.LastHealthy+2*windowSeconds
 }
 
-// probeRefusalsCount reports whether refused probe connections are grounds for ejection. While many
-// requests succeed, the probers' network is the likely cause, so the refusals count only if a client
-// was refused too or traffic stopped after a failure.
-func (s *State) probeRefusalsCount() bool {
-	return !s.probesOverruled() || s.Outcomes.LastRefusal != 0 && s.Outcomes.LastRefusal >= s.Probes.Refused-window || s.trafficStoppedAfterFailure()
+// probeRefusalsJustifyEjection reports whether refused probe connections should eject the instance.
+// While client requests succeed, the probers' network is the likelier cause.
+func (s *State) probeRefusalsJustifyEjection() bool {
+	return !s.probesOverruled() || s.Outcomes.LastRefusal != 0 && s.Outcomes.LastRefusal >= s.Probes.Refused-windowSeconds || s.trafficStoppedAfterFailure()
 }
 
-// trafficStoppedAfterFailure reports whether requests ended with a failure by the time probes were
-// refused, and had not resumed by a later probe. This suggests a closed port, which the error rate
-// misses because the last second of traffic also contains successes.
+// trafficStoppedAfterFailure reports whether client requests failed and then stopped by the time
+// probes were refused. This suggests that the port is closed to clients too.
 func (s *State) trafficStoppedAfterFailure() bool {
 	o, p := &s.Outcomes, &s.Probes
-	return o.Last == o.LastFailure && o.LastFailure <= p.Refused+1 && p.Last >= o.LastFailure+outcomeWait
+	// The error rate misses this case, because the last second of traffic also contains successes.
+	return o.Last == o.LastFailure && o.LastFailure <= p.Refused+1 && p.Last >= o.LastFailure+clientReactionSeconds
 }
 
 // failingWithoutProbes reports whether requests are failing while probe results are stale or
-// unreliable. It needs fewer results than an ejection based on requests alone, but the evidence still
-// must not depend on a single client workload.
+// unreliable. It needs only a few requests, but one client identity alone is not enough.
 func (a *assessment) failingWithoutProbes(c *Params, s *State, now int64) bool {
 	probesStopped := c.outcomesCanEject() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.LeaderSince) > int64(c.StaleAfter)
 	suspected := s.Probes.LastSuspect != 0 && now-s.Probes.LastSuspect <= int64(c.StaleAfter)
-	failing := a.count >= minConfirmingResults && a.errorRate >= c.ErrorRateThreshold && a.excessRate >= c.OutlierMargin && a.significant
+	failing := a.recentRequests >= minConfirmingResults && a.errorRate >= c.ErrorRateThreshold && a.excessRate >= c.OutlierMargin && a.significant
 	return c.Profile.Probe && (probesStopped || suspected) && !a.outcomesStale && failing && a.corroborated && a.quorum &&
 		s.Outcomes.LastFailure == s.Outcomes.Last
 }
 
-// outcomesAgree reports whether request results confirm failing probes, using lower thresholds than
-// for ejection.
-func (a *assessment) outcomesAgree(c *Params) bool {
-	return !a.outcomesStale && a.count >= minConfirmingResults && a.errorRate >= c.DegradedThreshold && a.quorum && (!a.compared || a.excessRate >= c.OutlierMargin/2)
+// outcomesConfirmFailure reports whether enough requests fail to confirm that failing probes are
+// right.
+func (a *assessment) outcomesConfirmFailure(c *Params) bool {
+	return !a.outcomesStale && a.recentRequests >= minConfirmingResults && a.errorRate >= c.DegradedThreshold && a.quorum && (!a.hasPeerRate || a.excessRate >= c.OutlierMargin/2)
 }
 
-// probesAgree reports whether probes confirm failing requests, using half the ejection threshold.
-func (a *assessment) probesAgree(c *Params) bool {
+// probesConfirmFailure reports whether the probe failure rate is over half of ProbeFailureThreshold.
+func (a *assessment) probesConfirmFailure(c *Params) bool {
 	return !a.probesStale && a.probeFailureRate > c.ProbeFailureThreshold/2
 }
 
 // probesFailing reports whether the probe failure rate exceeds the threshold and no prober currently
 // succeeds. A single failing prober may have a network problem.
 func (a *assessment) probesFailing(c *Params, s *State) bool {
-	return !a.probesStale && a.probeFailureRate > c.ProbeFailureThreshold && !slices.ContainsFunc(s.Probes.Slots[:], func(x Slot) bool {
+	return !a.probesStale && a.probeFailureRate > c.ProbeFailureThreshold && !slices.ContainsFunc(s.Probes.Slots[:], func(x LatestProbe) bool {
 		return x.Result == Good && s.Probes.isCurrent(c, x)
 	})
 }
@@ -155,20 +154,20 @@ func (a *assessment) probersDisagree(c *Params, s *State) bool {
 	return !a.probesStale && s.Probes.isCurrent(c, x) && s.Probes.isCurrent(c, y) && (x.Result == Good) != (y.Result == Good)
 }
 
-// isCurrent reports whether probe result x is at most two probe intervals older than the newest.
-func (p *Probes) isCurrent(c *Params, x Slot) bool {
-	return x.At != 0 && p.Last-x.At <= 2*int64(c.ProbeInterval)
+// isCurrent reports whether probe is at most two probe intervals older than the newest result.
+func (p *ProbeState) isCurrent(c *Params, probe LatestProbe) bool {
+	return probe.At != 0 && p.Last-probe.At <= 2*int64(c.ProbeInterval)
 }
 
-// minConfirmingResults is the number of request results needed to confirm another signal.
+// minConfirmingResults is the fewest requests that can confirm a failure that probes only suggest.
 const minConfirmingResults = 5
 
-// lastProbesPassed reports whether every recently active prober, and at least one, last succeeded.
+// lastProbesPassed reports whether there are active probers and the latest probe of each succeeded.
 func (a *assessment) lastProbesPassed(s *State) bool {
 	good := false
 	for _, x := range s.Probes.Slots {
 		switch {
-		case x.At == 0 || s.Probes.Last-x.At > 2*window:
+		case x.At == 0 || s.Probes.Last-x.At > 2*windowSeconds:
 		case x.Result != Good:
 			return false
 		default:
@@ -178,8 +177,8 @@ func (a *assessment) lastProbesPassed(s *State) bool {
 	return good
 }
 
-// nextDue returns the next second at which time alone could change the instance's health verdict.
-func (s *State) nextDue(c *Params, now int64) int64 {
+// nextEvaluationTick returns the next tick at which the verdict could change without new evidence.
+func (s *State) nextEvaluationTick(c *Params, now int64) int64 {
 	next := int64(math.MaxInt64)
 	at := func(t int64) {
 		if t > now && t < next {
@@ -200,14 +199,14 @@ func (s *State) nextDue(c *Params, now int64) int64 {
 		if s.HealthySince != 0 {
 			at(s.HealthySince + int64(c.RecoveryPeriod))
 		}
-		at((s.Outcomes.At/window + 1) * window) // the windows rotate
-		at((s.Outcomes.At/window + 2) * window)
+		at((s.Outcomes.At/windowSeconds + 1) * windowSeconds) // the windows rotate
+		at((s.Outcomes.At/windowSeconds + 2) * windowSeconds)
 	}
 	at(s.Quarantine.Until)
 	if s.HalfOpenSince != 0 {
-		at(s.halfOpenIdleAt(c))
+		at(s.halfOpenIdleDeadline(c))
 	}
-	if c.Ramp > 0 && s.Verdict != Ineligible && !s.RampDone(c) {
+	if c.Ramp > 0 && s.Verdict != Ineligible && !s.SlowStartDone(c) {
 		at(s.StepSince + c.stepSeconds())
 	}
 	return next

@@ -2,71 +2,74 @@ package eligibility
 
 import "fmt"
 
-// Blocker is a rule that keeps an instance with failing requests from being ejected.
-type Blocker string
+// EjectionBlocker is the reason why an instance is not ejected although its requests fail.
+type EjectionBlocker string
 
-// Blockers, in the order in which they are checked. Each is a metric label.
+// Reasons for not ejecting an instance whose requests fail, in the order checked. Each is a metric
+// label.
 const (
-	NotBlocked     Blocker = ""
-	BelowThreshold Blocker = "below-threshold"
-	PeersFailToo   Blocker = "peers-fail-too"
-	TooFewResults  Blocker = "too-few-results"
-	NoPeers        Blocker = "no-peers"
-	NotSignificant Blocker = "not-significant"
-	SingleWorkload Blocker = "single-workload"
-	FewReporters   Blocker = "few-reporters"
-	ProbesRequired Blocker = "probes-required"
+	NotBlocked     EjectionBlocker = ""
+	BelowThreshold EjectionBlocker = "below-threshold"
+	PeersFailToo   EjectionBlocker = "peers-fail-too"
+	TooFewResults  EjectionBlocker = "too-few-results"
+	NoPeers        EjectionBlocker = "no-peers"
+	NotSignificant EjectionBlocker = "not-significant"
+	SingleWorkload EjectionBlocker = "single-workload"
+	FewReporters   EjectionBlocker = "few-reporters"
+	ProbesRequired EjectionBlocker = "probes-required"
 )
 
-// blocker returns the first rule that keeps failed requests from ejecting the instance.
-func (a *assessment) blocker(c *Params) Blocker {
-	enough := a.enoughTraffic || a.accumulated
+// ejectionBlocker returns the first reason not to eject the instance for failed requests, if any.
+func (a *assessment) ejectionBlocker(c *Params) EjectionBlocker {
+	enough := a.enoughTraffic || a.usesFailureRun
 	switch {
 	case min(a.errorRate, a.recentErrorRate) < c.ErrorRateThreshold:
 		return BelowThreshold
-	case a.compared && a.excessRate < c.OutlierMargin:
+	case a.hasPeerRate && a.excessRate < c.OutlierMargin:
 		return PeersFailToo
 	case a.outcomesStale || !enough:
 		return TooFewResults
-	case !a.compared:
+	case !a.hasPeerRate:
 		return NoPeers
 	case !a.significant:
 		return NotSignificant
-	case !a.corroborated && !a.probesAgree(c):
+	case !a.corroborated && !a.probesConfirmFailure(c):
 		return SingleWorkload
 	case !a.quorum:
 		return FewReporters
-	case !c.outcomesCanEject() && !a.probesAgree(c):
+	case !c.outcomesCanEject() && !a.probesConfirmFailure(c):
 		return ProbesRequired
 	}
 	return NotBlocked
 }
 
-// minReportedRate is the failure rate, in thousandths, below which State.Blocker reports nothing.
-const minReportedRate = 50
+// minNotableErrorRate is the lowest error rate, in thousandths, at which operators are shown why an
+// instance was not ejected.
+const minNotableErrorRate = 50
 
-// Blocker returns the rule that keeps the instance in rotation although its requests fail.
-func (s *State) Blocker(c *Params, now int64) Blocker {
+// EjectionBlocker returns the reason why the instance is not ejected although its requests fail.
+func (s *State) EjectionBlocker(c *Params, now int64) EjectionBlocker {
 	a := s.assess(c, now)
-	if !s.Verdict.inRotation(s.Rule) || a.outcomesStale || a.errorRate < minReportedRate {
+	if !s.Verdict.inRotation(s.Rule) || a.outcomesStale || a.errorRate < minNotableErrorRate {
 		return NotBlocked
 	}
-	return a.blocker(c)
+	return a.ejectionBlocker(c)
 }
 
-func (b Blocker) describe(c *Params, a *assessment) string {
+// describe explains to an operator why an instance with failing requests was not ejected.
+func (b EjectionBlocker) describe(c *Params, a *assessment) string {
 	var reason string
 	switch b {
 	case NotBlocked:
 		return ""
 	case BelowThreshold:
-		reason = "ejection needs a sustained " + percent(c.ErrorRateThreshold)
+		reason = "ejection needs a sustained " + formatPercent(c.ErrorRateThreshold)
 	case TooFewResults:
 		reason = "there are too few results so far"
 	case NoPeers:
 		reason = "no other instance has results to compare with"
 	case PeersFailToo:
-		reason = percent(a.peerErrorRate) + " fail on the other instances too"
+		reason = formatPercent(a.peerErrorRate) + " fail on the other instances too"
 	case NotSignificant:
 		reason = "the difference from the other instances could still be chance"
 	case SingleWorkload:
@@ -76,5 +79,5 @@ func (b Blocker) describe(c *Params, a *assessment) string {
 	case ProbesRequired:
 		reason = "the health contract requires failing probes too (minWeightOnErrors)"
 	}
-	return fmt.Sprintf("not ejected (%s): %s of requests fail, but %s", b, percent(a.errorRate), reason)
+	return fmt.Sprintf("not ejected (%s): %s of requests fail, but %s", b, formatPercent(a.errorRate), reason)
 }

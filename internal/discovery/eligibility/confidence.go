@@ -27,23 +27,23 @@ func (s *State) Confidence(c *Params, now int64) Confidence {
 	return out
 }
 
-// ReceivedSignals returns the signals for which a sample has ever arrived.
+// ReceivedSignals returns the kinds of evidence that have ever arrived for the instance.
 func (s *State) ReceivedSignals() Profile {
 	return Profile{Probe: s.Probes.Last != 0 || s.Probes.LastSuspect != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
 }
 
-// With returns the union of p and o.
-func (p Profile) With(o Profile) Profile {
-	return Profile{Probe: p.Probe || o.Probe, Self: p.Self || o.Self, Outcomes: p.Outcomes || o.Outcomes}
+// With returns the health signals that are in either profile.
+func (p Profile) With(other Profile) Profile {
+	return Profile{Probe: p.Probe || other.Probe, Self: p.Self || other.Self, Outcomes: p.Outcomes || other.Outcomes}
 }
 
-// Without returns the signals that are in p but not in o.
-func (p Profile) Without(o Profile) Profile {
-	return Profile{Probe: p.Probe && !o.Probe, Self: p.Self && !o.Self, Outcomes: p.Outcomes && !o.Outcomes}
+// Without returns the health signals in p that are not in excluded.
+func (p Profile) Without(excluded Profile) Profile {
+	return Profile{Probe: p.Probe && !excluded.Probe, Self: p.Self && !excluded.Self, Outcomes: p.Outcomes && !excluded.Outcomes}
 }
 
-// Signals returns the names of the profile's signals, as shown in explanations.
-func (p Profile) Signals() (out []string) {
+// SignalNames lists the kinds of evidence that p enables: any of "probes", "self" and "outcomes".
+func (p Profile) SignalNames() (out []string) {
 	for _, x := range []struct {
 		has  bool
 		name string

@@ -7,7 +7,7 @@ import (
 )
 
 func TestConfidence_FreshSignalsAndAge(t *testing.T) {
-	c := Default()
+	c := DefaultContract()
 	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &SelfReport{Ready: true}, Outcomes: []outcome.Outcomes{{OK: 9, Reporters: 1}}}
 	quiet := Evidence{Probes: []Probe{{Prober: 1}}}
 	for _, x := range []struct {
@@ -26,9 +26,9 @@ func TestConfidence_FreshSignalsAndAge(t *testing.T) {
 		t.Run(x.name, func(t *testing.T) {
 			c := c
 			c.Profile = x.profile
-			params, s := Prepare(c), &State{RegisteredAt: 100}
+			params, s := NewParams(c), &State{RegisteredAt: 100}
 			for i, e := range x.seen {
-				s.Advance(params, e, Facts{}, 100+int64(i))
+				s.Advance(params, e, ForcedEjection{}, 100+int64(i))
 			}
 			if got := s.Confidence(params, x.now); got != x.want {
 				t.Errorf("Confidence = %+v, want %+v", got, x.want)

@@ -11,21 +11,19 @@ import (
 type DependencyEffect string
 
 const (
-	Informational DependencyEffect = "informational" // displayed only
-	Weight        DependencyEffect = "weight"        // lowers the weight; the default
-	Unready       DependencyEffect = "unready"       // ejects the instance; not allowed for a shared dependency
+	EffectInformational DependencyEffect = "informational" // displayed only
+	EffectWeight        DependencyEffect = "weight"        // lowers the weight; the default
+	EffectUnready       DependencyEffect = "unready"       // ejects the instance; not allowed for a shared dependency
 )
 
-// Dependency declares a dependency whose health the workload includes in its self-reports.
+// Dependency declares something that instances need and report on, such as a database.
 type Dependency struct {
 	Name   string           `json:"name"`
-	Effect DependencyEffect `json:"effect,omitempty"` // empty means weight
-	Shared *bool            `json:"shared,omitempty"` // nil means true, the safe default
+	Effect DependencyEffect `json:"effect,omitempty"` // the default is to lower the instance's weight
+	Shared *bool            `json:"shared,omitempty"` // whether all instances use the same one; default true
 }
 
-func (d Dependency) shared() bool { return d.Shared == nil || *d.Shared }
-
-// Profile lists the health signals that a service's runtime can supply.
+// Profile is a set of health signals: probes, instances' self-reports and request outcomes.
 type Profile struct {
 	Probe    bool `json:"probe"`
 	Self     bool `json:"self"`
@@ -39,9 +37,9 @@ type ProbeCheck struct {
 }
 
 // Contract is a service's health contract: the thresholds that turn evidence into verdicts. See
-// [Default] for the default values.
+// [DefaultContract] for the default values.
 type Contract struct {
-	Profile Profile `json:"profile"`
+	Profile Profile `json:"profile"` // the health signals to use
 	// Check specifies the probe. If nil, probers request the service's readiness path, or open a TCP
 	// connection if it has none.
 	Check *ProbeCheck `json:"check,omitempty"`
@@ -52,31 +50,30 @@ type Contract struct {
 	ProbeFailureThreshold Permille `json:"probeFailureThreshold"`
 	ErrorRateThreshold    Permille `json:"errorRateThreshold"`
 	DegradedThreshold     Permille `json:"degradedThreshold"` // request failure rate that lowers the weight
-	// The minimum weights apply while only one of probes and outcomes is failing. Zero lets that signal
-	// eject the instance without confirmation by the other.
+	// Lowest routing weights for an instance that fails only probes, or only requests. Zero allows such
+	// an instance to be ejected.
 	MinWeightOnProbeFailure Permille `json:"minWeightOnProbeFailure"`
 	MinWeightOnErrors       Permille `json:"minWeightOnErrors"`
 	RecoveryThreshold       Permille `json:"recoveryThreshold"` // failure rate below which an instance recovers
-	// OutlierMargin is the margin by which an instance's request failure rate must exceed that of its peers,
-	// for the same reporters, before it is ejected.
+	// OutlierMargin is how far an instance's error rate must exceed the other instances' for ejection.
 	OutlierMargin Permille `json:"outlierMargin"`
 
-	RecoveryPeriod   int    `json:"recoveryPeriod"`   // seconds
-	MinRequestVolume uint32 `json:"minRequestVolume"` // results per 10 s needed to decide on outcomes alone
+	RecoveryPeriod   int    `json:"recoveryPeriod"`   // seconds of health before an ejected instance returns
+	MinRequestVolume uint32 `json:"minRequestVolume"` // requests in the last 10 to 20 s needed to judge errors
 	StaleAfter       int    `json:"staleAfter"`       // seconds without a sample until a signal is stale
 	// FailWhenStale ejects an instance when all its signals are stale. It suits services that prefer
 	// unavailability to routing to a dead instance.
 	FailWhenStale bool `json:"failWhenStale,omitempty"`
 
-	Ramp int `json:"ramp"` // seconds to full weight: 0, or at least 60
-	// Steps lists the weight at each ramp step, ending with 1000. It comes from the service's policy
-	// and is not stored with the contract. Nil selects the default steps.
+	Ramp int `json:"ramp"` // seconds of slow start: 0, or at least 60
+	// Steps lists the slow start weights, ending with 1000. It comes from the service's policy and is
+	// not stored with the contract. Nil selects the default steps.
 	Steps        []Permille   `json:"-"`
 	Dependencies []Dependency `json:"dependencies,omitempty"`
 }
 
-// Default returns the contract for services that do not declare one.
-func Default() Contract {
+// DefaultContract returns the health check settings for services that do not declare their own.
+func DefaultContract() Contract {
 	return Contract{
 		Profile:               Profile{Probe: true, Self: true, Outcomes: true},
 		ProbeInterval:         5,
@@ -93,14 +90,14 @@ func Default() Contract {
 	}
 }
 
-// Limits on contracts, which protect the platform's detection and stability guarantees.
+// Limits on health contracts, which keep failure detection fast and prevent flapping.
 const (
-	maxDamping         = 5 // seconds that damping may add to a total failure's detection
-	minRecoveryPeriod  = 10
-	minRamp            = 60
+	maxEjectionDelay   = 5  // seconds to eject an instance that fails completely
+	minRecoveryPeriod  = 10 // seconds
+	minSlowStart       = 60 // seconds
 	maxProbeInterval   = 10 // seconds; the detection time objective
-	requestVolumeFloor = 10
-	minStaleAfter      = 21 // seconds; tolerates the loss of one 10 s batch
+	requestVolumeFloor = 10 // lowest allowed MinRequestVolume
+	minStaleAfter      = 21 // seconds; clients report successes every 10 s, and one report may be lost
 )
 
 // Validate returns an error that lists every problem with the contract.
@@ -123,13 +120,13 @@ func (c Contract) Validate() error {
 	rejectIf(c.RecoveryPeriod < minRecoveryPeriod, "recoveryPeriod is %d s: must be at least %d so that recovery is slower than ejection", c.RecoveryPeriod, minRecoveryPeriod)
 	rejectIf(c.MinRequestVolume < requestVolumeFloor, "minRequestVolume is %d: must be at least %d so that random errors do not eject instances", c.MinRequestVolume, requestVolumeFloor)
 	rejectIf(c.StaleAfter < minStaleAfter || c.StaleAfter < 3*c.ProbeInterval, "staleAfter is %d s: must be at least %d and at least three times probeInterval", c.StaleAfter, minStaleAfter)
-	rejectIf(c.Ramp != 0 && c.Ramp < minRamp, "ramp is %d s: must be 0 (disabled) or at least %d", c.Ramp, minRamp)
+	rejectIf(c.Ramp != 0 && c.Ramp < minSlowStart, "ramp is %d s: must be 0 (disabled) or at least %d", c.Ramp, minSlowStart)
 	errs = append(errs, c.validateMinWeights()...)
-	errs = append(errs, c.validateCheck()...)
+	errs = append(errs, c.validateProbeSettings()...)
 	errs = append(errs, c.validateDependencies()...)
 	if len(errs) == 0 {
-		if d := c.Damping(); d.Probes > maxDamping && c.Profile.Probe && c.probesCanEject() || d.Outcomes > maxDamping && c.Profile.Outcomes && c.outcomesCanEject() {
-			rejectIf(true, "detection of a total failure would be delayed by %d s for probes and %d s for outcomes (limit %d s): shorten halfLife or lower the failure thresholds", d.Probes, d.Outcomes, maxDamping)
+		if d := c.EjectionDelay(1000); d.Probes > maxEjectionDelay && c.Profile.Probe && c.probesCanEject() || d.Outcomes > maxEjectionDelay && c.Profile.Outcomes && c.outcomesCanEject() {
+			rejectIf(true, "detection of a total failure would be delayed by %d s for probes and %d s for outcomes (limit %d s): shorten halfLife or lower the failure thresholds", d.Probes, d.Outcomes, maxEjectionDelay)
 		}
 	}
 	return errors.Join(errs...)
@@ -143,8 +140,8 @@ func (c *Contract) probesCanEject() bool {
 // outcomesCanEject reports whether failing requests eject an instance without confirmation by probes.
 func (c *Contract) outcomesCanEject() bool { return c.MinWeightOnErrors == 0 || !c.Profile.Probe }
 
-// validateMinWeights checks that the minimum weights let either failing probes or failing requests
-// eject an instance on their own, because each misses failures that the other detects.
+// validateMinWeights checks MinWeightOnProbeFailure and MinWeightOnErrors. Each prevents one kind of
+// ejection, so at most one may be set.
 func (c Contract) validateMinWeights() (errs []error) {
 	for _, x := range []struct {
 		name   string
@@ -163,13 +160,13 @@ func (c Contract) validateMinWeights() (errs []error) {
 	return errs
 }
 
-func (c Contract) validateCheck() (errs []error) {
+func (c Contract) validateProbeSettings() (errs []error) {
 	if c.Check == nil {
 		return nil
 	}
 	switch c.Check.Kind {
 	case "http":
-		if p := strings.TrimPrefix(c.Check.Path, "/"); !isPath("/" + p) {
+		if p := strings.TrimPrefix(c.Check.Path, "/"); !isValidHTTPPath("/" + p) {
 			errs = append(errs, fmt.Errorf("check: invalid HTTP path %q: use a path such as /healthz", c.Check.Path))
 		}
 	case "grpc":
@@ -186,8 +183,7 @@ func (c Contract) validateCheck() (errs []error) {
 	return errs
 }
 
-// isPath reports whether p is a valid HTTP request path.
-func isPath(p string) bool {
+func isValidHTTPPath(p string) bool {
 	_, err := url.ParseRequestURI(p)
 	return err == nil && !strings.ContainsAny(p, " #\t\r\n")
 }
@@ -196,9 +192,9 @@ func (c Contract) validateDependencies() (errs []error) {
 	seen := map[string]bool{}
 	for _, d := range c.Dependencies {
 		switch d.Effect {
-		case "", Informational, Weight:
-		case Unready:
-			if d.shared() {
+		case "", EffectInformational, EffectWeight:
+		case EffectUnready:
+			if d.Shared == nil || *d.Shared {
 				errs = append(errs, fmt.Errorf("shared dependency %q cannot have effect: unready, because its failure would eject every instance: use effect: weight, or set shared: false if each instance has its own", d.Name))
 			}
 		default:

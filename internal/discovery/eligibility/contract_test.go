@@ -9,7 +9,7 @@ import (
 )
 
 func TestValidate_RejectsUnsafeContract(t *testing.T) {
-	if err := Default().Validate(); err != nil {
+	if err := DefaultContract().Validate(); err != nil {
 		t.Fatalf("the default contract: %v", err)
 	}
 	no := false
@@ -18,7 +18,7 @@ func TestValidate_RejectsUnsafeContract(t *testing.T) {
 		edit func(c *Contract)
 		want string
 	}{
-		{"shared dependency with effect unready", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db", Effect: Unready}} }, "cannot have effect: unready"},
+		{"shared dependency with effect unready", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db", Effect: EffectUnready}} }, "cannot have effect: unready"},
 		{"unknown effect", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db", Effect: "all"}} }, "informational, weight or unready"},
 		{"duplicate dependency", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db"}, {Name: "db"}} }, "duplicated"},
 		{"dependencies without a self-report", func(c *Contract) { c.Profile.Self = false; c.Dependencies = []Dependency{{Name: "db"}} }, "enable self"},
@@ -41,7 +41,7 @@ func TestValidate_RejectsUnsafeContract(t *testing.T) {
 		{"zero outlier margin", func(c *Contract) { c.OutlierMargin = 0 }, "outlierMargin"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			c := Default()
+			c := DefaultContract()
 			x.edit(&c)
 			if err := c.Validate(); err == nil || !strings.Contains(err.Error(), x.want) {
 				t.Errorf("Validate = %v, want an error containing %q", err, x.want)
@@ -49,21 +49,21 @@ func TestValidate_RejectsUnsafeContract(t *testing.T) {
 		})
 	}
 	for _, path := range []string{"", "/", "healthz", "/a%20b?deep=1"} {
-		c := Default()
+		c := DefaultContract()
 		c.Check = &ProbeCheck{Kind: "http", Path: path}
 		if err := c.Validate(); err != nil {
 			t.Errorf("valid path %q rejected: %v", path, err)
 		}
 	}
-	own := Default()
-	own.Dependencies = []Dependency{{Name: "cache", Effect: Unready, Shared: &no}}
+	own := DefaultContract()
+	own.Dependencies = []Dependency{{Name: "cache", Effect: EffectUnready, Shared: &no}}
 	if err := own.Validate(); err != nil {
 		t.Errorf("unshared dependency with effect unready rejected: %v", err)
 	}
 }
 
 func TestPermille_MarshalsAsFraction(t *testing.T) {
-	text, err := json.Marshal(Default())
+	text, err := json.Marshal(DefaultContract())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,10 +129,10 @@ func TestReferenceDoc_MatchesCode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(string(text), Default().DampingTable()) {
-		t.Errorf("reference lacks the damping table:\n%s", Default().DampingTable())
+	if !strings.Contains(string(text), DefaultContract().DampingTable()) {
+		t.Errorf("reference lacks the damping table:\n%s", DefaultContract().DampingTable())
 	}
-	c := Default()
+	c := DefaultContract()
 	for field, value := range map[string]any{
 		"probeInterval": c.ProbeInterval, "halfLife": c.HalfLife, "probeFailureThreshold": c.ProbeFailureThreshold, "errorRateThreshold": c.ErrorRateThreshold, "degradedThreshold": c.DegradedThreshold, "recoveryThreshold": c.RecoveryThreshold,
 		"minWeightOnProbeFailure": c.MinWeightOnProbeFailure, "minWeightOnErrors": c.MinWeightOnErrors,

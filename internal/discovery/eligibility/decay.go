@@ -6,19 +6,19 @@ import (
 	"strconv"
 )
 
-// sum is a count of samples in which older ones weigh less. It is a fixed-point number in units of
+// decayedCount is a count of samples in which older ones weigh less. It is a fixed-point number in units of
 // 1/65536, so that every machine computes the same result.
-type sum uint64
+type decayedCount uint64
 
-const one sum = 1 << 16
+const oneSample decayedCount = 1 << 16 // the fixed-point value of one new sample
 
-// decay is a per-second decay factor in units of 1/2^32.
-type decay uint64
+// decayFactor is the fraction of a count that remains after one second, in units of 1/2^32.
+type decayFactor uint64
 
 // decayForHalfLife returns the largest factor that at least halves a count in the given time. It uses
 // binary search because floating-point results can differ between machines.
-func decayForHalfLife(seconds int) decay {
-	low, high := decay(0), decay(1)<<32-1
+func decayForHalfLife(seconds int) decayFactor {
+	low, high := decayFactor(0), decayFactor(1)<<32-1
 	for low < high {
 		mid := (low + high + 1) / 2
 		if mid.power(seconds) <= 1<<31 {
@@ -31,48 +31,48 @@ func decayForHalfLife(seconds int) decay {
 }
 
 // power returns the total decay over the given number of seconds.
-func (d decay) power(seconds int) decay {
-	out := decay(1) << 32
+func (d decayFactor) power(seconds int) decayFactor {
+	out := decayFactor(1) << 32
 	for base := d; seconds > 0; seconds >>= 1 {
 		if seconds&1 == 1 {
-			out = out.times(base)
+			out = out.multiply(base)
 		}
-		base = base.times(base)
+		base = base.multiply(base)
 	}
 	return out
 }
 
-func (d decay) times(o decay) decay {
+func (d decayFactor) multiply(o decayFactor) decayFactor {
 	hi, lo := bits.Mul64(uint64(d), uint64(o))
-	return decay(hi<<32 | lo>>32)
+	return decayFactor(hi<<32 | lo>>32)
 }
 
-// after returns s decayed by the given number of seconds.
-func (d decay) after(s sum, seconds int64) sum {
+// apply returns what remains of count after the given number of seconds.
+func (d decayFactor) apply(count decayedCount, seconds int64) decayedCount {
 	switch {
-	case s == 0 || seconds <= 0:
-		return s
+	case count == 0 || seconds <= 0:
+		return count
 	case seconds > 1<<12: // every count has decayed to zero by then
 		return 0
 	}
-	hi, lo := bits.Mul64(uint64(s), uint64(d.power(int(seconds))))
-	return sum(hi<<32 | lo>>32)
+	hi, lo := bits.Mul64(uint64(count), uint64(d.power(int(seconds))))
+	return decayedCount(hi<<32 | lo>>32)
 }
 
-// spread returns the weighted count of n results that arrived evenly over the last span seconds.
-// Older results weigh less, so a batch counts no more than if it had been reported every second.
-func (d decay) spread(n sum, span int) sum {
-	if span <= 1 {
-		return n
+// applyToBatch returns what remains of count if its samples arrived evenly over the last spanSeconds.
+// A batch thus weighs no more than if it had been reported every second.
+func (d decayFactor) applyToBatch(count decayedCount, spanSeconds int) decayedCount {
+	if spanSeconds <= 1 {
+		return count
 	}
 	var total uint64
-	at := decay(1) << 32
-	for range span {
+	at := decayFactor(1) << 32
+	for range spanSeconds {
 		total += uint64(at)
-		at = at.times(d)
+		at = at.multiply(d)
 	}
-	hi, lo := bits.Mul64(uint64(n), total/uint64(span))
-	return sum(hi<<32 | lo>>32)
+	hi, lo := bits.Mul64(uint64(count), total/uint64(spanSeconds))
+	return decayedCount(hi<<32 | lo>>32)
 }
 
 // Permille is a rate or weight in thousandths. In JSON it is a number between 0 and 1.
@@ -95,8 +95,8 @@ func (p *Permille) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// share returns part/whole, or 0 if whole is 0.
-func share(part, whole sum) Permille {
+// ratio returns part/whole in thousandths, or 0 if whole is 0.
+func ratio(part, whole decayedCount) Permille {
 	if whole == 0 {
 		return 0
 	}

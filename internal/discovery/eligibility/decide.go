@@ -11,20 +11,20 @@ type Params struct {
 	// LastTraffic is the last tick with request results for any instance of the service.
 	LastTraffic int64
 
-	decay decay
+	decay decayFactor
 	steps []Permille // slow start weights; at least two, and the last is 1000
 }
 
-// Prepare returns the parameters for c, which must have passed [Contract.Validate].
-func Prepare(c Contract) *Params {
+// NewParams returns the parameters for evaluating instances' health. The contract must be valid.
+func NewParams(c Contract) *Params {
 	t := &Params{Contract: c, decay: decayForHalfLife(c.HalfLife), steps: c.Steps}
 	if len(t.steps) < 2 {
-		t.steps = defaultSteps
+		t.steps = defaultSlowStartSteps
 	}
 	return t
 }
 
-const outcomeWait = 2 // seconds for a busy instance's clients to notice a closed port
+const clientReactionSeconds = 2 // how long a busy instance's clients take to notice and report that its port closed
 
 // Change is a transition of an instance's verdict, rule or weight.
 type Change struct {
@@ -34,26 +34,26 @@ type Change struct {
 	FromWeight, Weight Permille
 }
 
-// Advance records one second of health evidence, then returns the results of [State.Evaluate].
-func (s *State) Advance(c *Params, e Evidence, f Facts, now int64) (ch Change, changed bool, due int64) {
+// Advance records one tick of evidence, then returns the results of [State.Evaluate].
+func (s *State) Advance(c *Params, e Evidence, f ForcedEjection, now int64) (ch Change, changed bool, nextTick int64) {
 	s.observe(c, e, now)
 	return s.Evaluate(c, f, now)
 }
 
-// Evaluate updates the instance's health verdict from the recorded evidence, and returns the change,
-// if any. due is the second at which it must be called again even if no evidence arrives.
-func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool, due int64) {
+// Evaluate updates the instance's verdict from the recorded evidence, and returns any change. It must
+// be called again at nextTick, even if no evidence arrives.
+func (s *State) Evaluate(c *Params, f ForcedEjection, now int64) (ch Change, changed bool, nextTick int64) {
 	s.EvaluatedAt = now
 	ch = Change{From: s.Verdict, FromRule: s.Rule, FromWeight: s.Weight}
-	if s.Rule.isFact() && !f.ejects() {
-		s.resume(now)
+	if s.Rule.isForcedEjection() && !f.applies() {
+		s.restoreSavedVerdict(now)
 	}
 	a := s.assess(c, now)
 	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, now)
 	s.NeedsHalfOpen = s.NeedsHalfOpen || ch.Rule == FailingRequests
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
 	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(now) {
-		s.quarantine(now)
+		s.startQuarantine(now)
 		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
 		isIn = false
 	}
@@ -66,13 +66,13 @@ func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool
 	}
 	changed = moved || ch.Weight != ch.FromWeight
 	s.Verdict, s.Rule, s.Weight = ch.To, ch.Rule, ch.Weight
-	if s.advanceRamp(c, &a, now) {
+	if s.advanceSlowStart(c, &a, now) {
 		changed = true
 	}
 	if changed { // one change can lead to another at the next tick
 		return ch, true, now + 1
 	}
-	return ch, false, s.nextDue(c, now)
+	return ch, false, s.nextEvaluationTick(c, now)
 }
 
 // lastSampleAt returns the second of the latest probe, self-report or request result.
@@ -80,19 +80,19 @@ func (s *State) lastSampleAt() int64 {
 	return max(s.Probes.Last, s.Self.At, s.Outcomes.Last, s.Outcomes.Refused)
 }
 
-// onRotationChange restarts recovery and slow start when the instance enters (in) or leaves rotation.
-func (s *State) onRotationChange(in bool, now int64) {
+// onRotationChange restarts recovery and slow start when the instance enters or leaves rotation.
+func (s *State) onRotationChange(inRotation bool, now int64) {
 	s.HealthySince = 0
 	s.Step, s.StepSince = 0, now
-	if in {
+	if inRotation {
 		s.Ready = true
 	} else {
 		s.HalfOpenSince = 0
 	}
 }
 
-// resume restores the verdict that the instance had before an exit, lease expiry or override.
-func (s *State) resume(now int64) {
+// restoreSavedVerdict returns to the verdict from before an exit, lease expiry or manual ejection.
+func (s *State) restoreSavedVerdict(now int64) {
 	s.Verdict, s.Rule, s.HealthySince = s.Saved.Verdict, s.Saved.Rule, 0
 	if s.Verdict.inRotation(s.Rule) {
 		s.Weight = 1000
@@ -108,11 +108,11 @@ func (s *State) dropOldOutcomes(now int64) {
 	}
 }
 
-// ejectByFact returns the verdict, rule and weight for an exit, lease expiry or operator override. It
-// saves the previous verdict for resume.
-func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
+// forceEject returns the verdict, rule and weight for an exit, lease expiry or manual ejection. It
+// keeps the previous verdict in s.Saved.
+func (s *State) forceEject(rule Rule) (Verdict, Rule, Permille) {
 	switch {
-	case s.Rule.isFact():
+	case s.Rule.isForcedEjection():
 	case s.Rule == HalfOpen: // an interrupted half-open test must be repeated
 		s.Saved = Decision{Ineligible, FailingRequests}
 	default:
@@ -122,14 +122,14 @@ func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
 }
 
 // decide returns the instance's health verdict, the first rule that matched, and its routing weight.
-func (s *State) decide(c *Params, f Facts, a *assessment, now int64) (Verdict, Rule, Permille) {
+func (s *State) decide(c *Params, f ForcedEjection, a *assessment, now int64) (Verdict, Rule, Permille) {
 	switch {
 	case f.Exited:
-		return s.ejectByFact(Exited)
+		return s.forceEject(Exited)
 	case f.LeaseExpired:
-		return s.ejectByFact(LeaseExpired)
+		return s.forceEject(LeaseExpired)
 	case f.OperatorEjected:
-		return s.ejectByFact(OperatorEjected)
+		return s.forceEject(OperatorEjected)
 	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && now-c.LeaderSince <= int64(c.StaleAfter):
 		return s.Verdict, s.Rule, s.Weight // keep the stored verdict until the new leader has evidence
 	}
@@ -154,7 +154,7 @@ func (s *State) decide(c *Params, f Facts, a *assessment, now int64) (Verdict, R
 // ejectionRule returns the first rule by which probes, self-reports or requests eject the instance.
 func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
 	switch {
-	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsCount():
+	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsJustifyEjection():
 		return ProbeConnectionRefused, true
 	case s.Outcomes.Refused != 0 && now-s.Outcomes.Refused <= int64(c.StaleAfter):
 		return ClientConnectionRefused, true
@@ -164,9 +164,9 @@ func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
 		return SelfReportedUnready, true
 	case !a.selfStale && s.Self.Down:
 		return DependencyDown, true
-	case a.blocker(c) == NotBlocked:
+	case a.ejectionBlocker(c) == NotBlocked:
 		return FailingRequests, true
-	case a.probesFailing(c, s) && !s.probesOverruled() && (c.probesCanEject() || a.outcomesAgree(c)):
+	case a.probesFailing(c, s) && !s.probesOverruled() && (c.probesCanEject() || a.outcomesConfirmFailure(c)):
 		return FailingProbes, true
 	case a.failingWithoutProbes(c, s, now):
 		return FailingWithoutProbes, true
@@ -220,19 +220,18 @@ func (s *State) stayEjected(now int64) (Verdict, Rule, Permille) {
 	return Ineligible, s.Rule, 0
 }
 
-// ejectedByOutcomes reports whether failed client requests ejected the instance, so that real
-// requests must verify its recovery. Quarantine counts too, because its cause is not recorded.
+// ejectedByOutcomes reports whether failed client requests may have caused the instance's ejection.
 func (s *State) ejectedByOutcomes() bool {
 	switch s.Rule {
-	case FailingRequests, ClientConnectionRefused, FailingWithoutProbes, Quarantined:
+	case FailingRequests, ClientConnectionRefused, FailingWithoutProbes, Quarantined: // a quarantine's cause is not recorded
 		return true
 	}
 	return false
 }
 
-// appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy. If probes
-// are stale, a self-report can reverse an ejection that a self-report caused.
+// appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy again.
 func (s *State) appearsHealthy(c *Params, a *assessment) bool {
+	// If probes are stale, a self-report can reverse an ejection that a self-report caused.
 	if c.Profile.Probe && !(a.probesStale && s.Rule.isSelfReported()) {
 		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
 	}
@@ -257,7 +256,7 @@ func (s *State) decideInRotation(c *Params, a *assessment, now int64) (Verdict, 
 	switch {
 	case a.allStale && s.Rule != Starting:
 		return Unknown, NoRecentEvidence, 1000
-	case a.degraded(c, s):
+	case a.shouldLowerWeight(c, s):
 		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)
 	case a.probesFailing(c, s) && !s.probesOverruled(): // the contract does not let probes eject alone
 		return Degraded, FailingProbesOnly, min(max(roundWeight(1000-a.probeFailureRate), c.MinWeightOnProbeFailure), dependencyWeight)
@@ -271,7 +270,7 @@ func (s *State) decideInRotation(c *Params, a *assessment, now int64) (Verdict, 
 	return Eligible, Serving, 1000
 }
 
-// minWeight is the lowest weight of a degraded instance, so that it still receives traffic.
+// minWeight is the lowest routing weight of a degraded instance, in thousandths.
 const minWeight = 100
 
 // roundWeight rounds to the nearest 10%, so that the weight does not change on every tick.

@@ -18,7 +18,7 @@ func drawEvidence(t *rapid.T) Evidence {
 	e := Evidence{}
 	for range rapid.IntRange(0, 3).Draw(t, "probes") {
 		e.Probes = append(e.Probes, Probe{
-			Prober: rapid.Uint32Range(0, 4).Draw(t, "prober"), Result: Result(rapid.Uint8Range(0, 5).Draw(t, "result")),
+			Prober: rapid.Uint32Range(0, 4).Draw(t, "prober"), Result: ProbeResult(rapid.Uint8Range(0, 5).Draw(t, "result")),
 			Count: rapid.Uint16().Draw(t, "count"), Suspect: rapid.Bool().Draw(t, "suspect"),
 		})
 	}
@@ -33,17 +33,17 @@ func drawEvidence(t *rapid.T) Evidence {
 		sketch := rapid.OneOf(rapid.Uint64Range(0, 7), rapid.Uint64())
 		e.Outcomes = []outcome.Outcomes{{
 			Span: rapid.Uint8().Draw(t, "span"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Compared: count.Draw(t, "compared"),
-			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.Sketch(sketch.Draw(t, "reporters")), Failing: outcome.Sketch(sketch.Draw(t, "failing")), Refused: outcome.Sketch(sketch.Draw(t, "refusing")),
+			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.ClientSet(sketch.Draw(t, "reporters")), Failing: outcome.ClientSet(sketch.Draw(t, "failing")), Refused: outcome.ClientSet(sketch.Draw(t, "refusing")),
 			PeerResults: count.Draw(t, "peer results"), PeerFailed: count.Draw(t, "peer failures"),
 		}}
 		identity := rapid.SampledFrom([]string{"gateway/g", "service/a", "service/b"}).Draw(t, "source")
-		e.Outcomes[0].Sources = outcome.Sources{{Identity: identity, Sample: e.Outcomes[0].Sample()}}
+		e.Outcomes[0].Sources = outcome.FailuresByClient{{Identity: identity, Sample: e.Outcomes[0].Sample()}}
 	}
 	return e
 }
 
-func drawFacts(t *rapid.T) Facts {
-	f := Facts{}
+func drawFacts(t *rapid.T) ForcedEjection {
+	f := ForcedEjection{}
 	switch rapid.IntRange(0, 30).Draw(t, "fact") {
 	case 0:
 		f.LeaseExpired = true
@@ -55,7 +55,7 @@ func drawFacts(t *rapid.T) Facts {
 
 type tickInput struct {
 	e         Evidence
-	f         Facts
+	f         ForcedEjection
 	empty     bool
 	newLeader bool
 }
@@ -69,12 +69,12 @@ func (m *tickInput) apply(s *State, c *Params, now int64) (changed bool, due int
 }
 
 func drawHistory(t *rapid.T) (*Params, []tickInput) {
-	c := Default()
+	c := DefaultContract()
 	c.Ramp = rapid.SampledFrom([]int{0, 60, 120}).Draw(t, "ramp")
 	c.FailWhenStale = rapid.IntRange(0, 4).Draw(t, "failWhenStale") == 0
 	c.Profile = rapid.SampledFrom([]Profile{{true, true, true}, {true, false, true}, {false, false, true}, {false, true, true}, {true, false, false}}).Draw(t, "profile")
-	c.Dependencies = []Dependency{{Name: "db"}, {Name: "cache", Effect: Unready, Shared: new(bool)}}
-	inputs, f := []tickInput{}, Facts{}
+	c.Dependencies = []Dependency{{Name: "db"}, {Name: "cache", Effect: EffectUnready, Shared: new(bool)}}
+	inputs, f := []tickInput{}, ForcedEjection{}
 	for range rapid.IntRange(1, 40).Draw(t, "ticks") {
 		m := tickInput{f: f, e: drawEvidence(t)}
 		inputs = append(inputs, m)
@@ -84,7 +84,7 @@ func drawHistory(t *rapid.T) (*Params, []tickInput) {
 		inputs[len(inputs)-1].newLeader = rapid.IntRange(0, 9).Draw(t, "new leader") == 0
 		f = drawFacts(t)
 	}
-	return Prepare(c), inputs
+	return NewParams(c), inputs
 }
 
 func checkInvariants(t *rapid.T, s *State) {
@@ -140,7 +140,7 @@ func TestAdvance_MissingEvidenceNeverEjects(t *testing.T) {
 		for i, m := range inputs {
 			old := s
 			m.apply(&s, c, int64(i)+1)
-			if hasInput := !m.empty || m.f != (Facts{}); !hasInput && old.Verdict != Ineligible && s.Verdict == Ineligible {
+			if hasInput := !m.empty || m.f != (ForcedEjection{}); !hasInput && old.Verdict != Ineligible && s.Verdict == Ineligible {
 				t.Fatalf("tick %d: %s (%s) became %s (%s) without evidence", i+1, old.Verdict, old.Rule, s.Verdict, s.Rule)
 			}
 		}
@@ -179,13 +179,13 @@ func TestAdvance_RestoredStateEqualsLiveState(t *testing.T) {
 }
 
 func TestDamping_RecoveryIsSlowerThanEjection(t *testing.T) {
-	c := Default()
-	d := c.Damping()
-	if d.Probes > maxDamping || d.Outcomes > maxDamping {
-		t.Errorf("Damping = %+v, want at most %d s", d, maxDamping)
+	c := DefaultContract()
+	d := c.EjectionDelay(1000)
+	if d.Probes > maxEjectionDelay || d.Outcomes > maxEjectionDelay {
+		t.Errorf("EjectionDelay = %+v, want at most %d s", d, maxEjectionDelay)
 	}
-	if half := c.DampingAt(500).Outcomes; half > maxDamping {
-		t.Errorf("damping at 50%% errors = %d s, want at most %d", half, maxDamping)
+	if half := c.EjectionDelay(500).Outcomes; half > maxEjectionDelay {
+		t.Errorf("damping at 50%% errors = %d s, want at most %d", half, maxEjectionDelay)
 	}
 	if c.RecoveryPeriod <= max(d.Probes, d.Outcomes) {
 		t.Errorf("RecoveryPeriod = %d s, want longer than the damping", c.RecoveryPeriod)
@@ -204,7 +204,7 @@ func TestDamping_DefaultTable(t *testing.T) {
 10%      never      never
 5%       never      never
 `
-	if got := Default().DampingTable(); got != want {
+	if got := DefaultContract().DampingTable(); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
@@ -212,14 +212,14 @@ func TestDamping_DefaultTable(t *testing.T) {
 func TestDecay_HalvesAfterHalfLife(t *testing.T) {
 	for seconds := 1; seconds <= 60; seconds++ {
 		d := decayForHalfLife(seconds)
-		if left := d.after(1000*one, int64(seconds)); left > 500*one || left < 499*one {
-			t.Errorf("after a half-life of %d s, %d of 1000 are left", seconds, left/one)
+		if left := d.apply(1000*oneSample, int64(seconds)); left > 500*oneSample || left < 499*oneSample {
+			t.Errorf("after a half-life of %d s, %d of 1000 are left", seconds, left/oneSample)
 		}
 	}
 }
 
 func TestOutcomes_BatchedSuccessesWeighTheSame(t *testing.T) {
-	c := Prepare(Default())
+	c := NewParams(DefaultContract())
 	one, ten := OutcomeState{}, OutcomeState{}
 	for now := int64(1); now <= 100; now++ {
 		one.observe(c, outcome.Outcomes{OK: 20, Span: 1}, now)
@@ -233,12 +233,12 @@ func TestOutcomes_BatchedSuccessesWeighTheSame(t *testing.T) {
 }
 
 func BenchmarkFold(b *testing.B) {
-	c, s, now := Prepare(Default()), State{RegisteredAt: 1}, int64(0)
+	c, s, now := NewParams(DefaultContract()), State{RegisteredAt: 1}, int64(0)
 	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Failing: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
 		now++
-		s.Advance(c, e, Facts{}, now)
+		s.Advance(c, e, ForcedEjection{}, now)
 	}
 }
 
@@ -250,13 +250,13 @@ func (c Contract) DampingTable() string {
 		switch {
 		case !decides:
 			return "disabled"
-		case n == Never:
+		case n == NeverEjected:
 			return "never"
 		}
 		return fmt.Sprintf("%d s", n)
 	}
 	for _, share := range []Permille{1000, 750, 500, 400, 300, 250, 200, 100, 50} {
-		d := c.DampingAt(share)
+		d := c.EjectionDelay(share)
 		fmt.Fprintf(&b, "%-8s %-10s %s\n", fmt.Sprintf("%d%%", share/10), show(d.Probes, c.probesCanEject()), show(d.Outcomes, c.outcomesCanEject()))
 	}
 	return b.String()

@@ -2,25 +2,25 @@ package eligibility
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// Result is the result of a probe.
-type Result uint8
+// ProbeResult is how one active health check ended.
+type ProbeResult uint8
 
 // Probe results. A probe that did not run has no result.
 const (
-	Good Result = iota
+	Good ProbeResult = iota
 	Failed
 	TimedOut
 	Refused // the port is closed or belongs to another process
 )
 
-var results = [...]string{"good", "failed", "timed out", "refused"}
+var probeResultNames = [...]string{"good", "failed", "timed out", "refused"}
 
-func (r Result) String() string { return results[min(int(r), len(results)-1)] }
+func (r ProbeResult) String() string { return probeResultNames[min(int(r), len(probeResultNames)-1)] }
 
 // Probe is one probe result, or a batch of successes, from one prober for one instance.
 type Probe struct {
 	Prober uint32 // the prober's numeric ID
-	Result Result
+	Result ProbeResult
 	Count  uint16 // number of probes; above 1 only for successes
 	// Suspect is set if most of the prober's targets are failing. Its failures then need confirmation
 	// by another prober or signal.
@@ -31,34 +31,35 @@ type Probe struct {
 type SelfReport struct {
 	Ready    bool
 	Draining bool
-	// Dependencies is the degradation of each dependency, in contract order.
+	// Dependencies is how degraded each entry of Contract.Dependencies is: 0 is healthy, 1000 is down.
 	Dependencies []Permille
 }
 
-// CallerFault counts results that are excluded from an instance's outcomes because the callers are at
-// fault: one zone or revision fails on all instances while other callers succeed.
+// CallerFault counts requests that do not affect an instance's health because the callers are at
+// fault. That is assumed if callers in one zone or revision fail on all instances while others
+// succeed.
 type CallerFault struct {
 	Revision        bool   // whether Caller names a revision rather than a zone
 	Caller          string // comma-separated if there are several
 	Results, Failed uint32
 }
 
-// Evidence is the health data that arrived for one instance in one tick (second).
+// Evidence is the health data that arrived for one instance in one tick.
 type Evidence struct {
 	Probes []Probe
 	Self   *SelfReport
-	// Outcomes lists any batched earlier successes, followed by this tick's results.
+	// Outcomes holds request counts, oldest first. Successes can arrive late, because they are batched.
 	Outcomes []outcome.Outcomes
-	// CallerFault is nil unless results were excluded.
+	// CallerFault counts requests left out of Outcomes because their callers are faulty. It may be nil.
 	CallerFault *CallerFault
 }
 
-// Facts is the registry's state for an instance. It takes precedence over evidence.
-type Facts struct {
+// ForcedEjection holds the conditions that eject an instance regardless of its health.
+type ForcedEjection struct {
 	Exited          bool // the source reports that the process exited
 	LeaseExpired    bool // the lease expired and no source lists the instance
 	OperatorEjected bool // an operator removed the instance from rotation
 }
 
-// ejects reports whether the facts eject the instance regardless of evidence.
-func (f Facts) ejects() bool { return f.Exited || f.LeaseExpired || f.OperatorEjected }
+// applies reports whether any condition for ejection is set.
+func (f ForcedEjection) applies() bool { return f.Exited || f.LeaseExpired || f.OperatorEjected }

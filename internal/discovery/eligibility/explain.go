@@ -7,18 +7,18 @@ import (
 
 // Explanation describes a verdict to an operator.
 type Explanation struct {
-	Verdict Verdict
-	Rule    Rule
-	Reason  string   // the rule's description, with numbers
-	Signals []string // one line each for probes, self-reports and outcomes
-	Next    string   // what would change the verdict
-	Blocker Blocker  // the rule that prevents an ejection, if any; Reason describes it
-	Ramp    string   // the progress of the weight ramp, if only the ramp is pending
-	Summary Summary
+	Verdict   Verdict
+	Rule      Rule
+	Reason    string          // the rule's description, with numbers
+	Signals   []string        // one line each for probes, self-reports and outcomes
+	Next      string          // what would change the verdict
+	Blocker   EjectionBlocker // why failing requests did not eject the instance, if so
+	SlowStart string          // progress of slow start, if the instance waits for nothing else
+	Summary   EvidenceSummary
 }
 
-// Summary holds the numbers behind a verdict.
-type Summary struct {
+// EvidenceSummary holds the numbers behind a verdict. PeerErrors is the other instances' error rate.
+type EvidenceSummary struct {
 	// Seconds since the last sample of each signal, or -1 if there is none.
 	ProbeAge, SelfAge, OutcomeAge     int64
 	ProbeFailures, Errors, PeerErrors Permille
@@ -27,19 +27,19 @@ type Summary struct {
 	Reporters, FailingReporters       int
 }
 
-func (s *State) summary(a *assessment, now int64) Summary {
+func (s *State) summarizeEvidence(a *assessment, now int64) EvidenceSummary {
 	age := func(at int64) int64 {
 		if at == 0 {
 			return -1
 		}
 		return now - at
 	}
-	out := Summary{
+	out := EvidenceSummary{
 		ProbeAge: age(s.Probes.Last), SelfAge: age(s.Self.At), OutcomeAge: age(s.Outcomes.Last),
 		ProbeFailures: a.probeFailureRate, Errors: a.errorRate, PeerErrors: a.peerErrorRate, SelfReady: s.Self.Ready,
-		Requests: uint64(a.count), Reporters: a.reporters.Count(), FailingReporters: a.failingReporters.Count(),
+		Requests: uint64(a.recentRequests), Reporters: a.reporters.Count(), FailingReporters: a.failingReporters.Count(),
 	}
-	if a.accumulated {
+	if a.usesFailureRun {
 		out.Requests = s.Outcomes.Episode.Results
 	}
 	return out
@@ -48,7 +48,7 @@ func (s *State) summary(a *assessment, now int64) Summary {
 // Explain returns the explanation of the current verdict at tick now.
 func (s *State) Explain(c *Params, now int64) Explanation {
 	a := s.assess(c, now)
-	reason, blocker := s.describeRule(c, &a, now), s.Blocker(c, now)
+	reason, blocker := s.describeRule(c, &a, now), s.EjectionBlocker(c, now)
 	switch {
 	case blocker != NotBlocked && s.Rule == Serving:
 		reason = blocker.describe(c, &a)
@@ -59,29 +59,31 @@ func (s *State) Explain(c *Params, now int64) Explanation {
 	case s.Rule == ClientConnectionRefused:
 		reason += s.Outcomes.RefusalSources.Attribution()
 	case blocker != NotBlocked || s.ejectedByOutcomes() || s.Rule == FailingProbes:
-		reason += s.Outcomes.Episode.sources().Attribution()
+		if s.Outcomes.Episode != nil {
+			reason += s.Outcomes.Episode.Sources.Attribution()
+		}
 	}
 	out := Explanation{
 		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
 		Reason:  reason,
 		Signals: []string{s.describeProbes(c, &a, now), s.describeSelfReport(c, &a, now), s.describeOutcomes(c, &a, now)},
-		Summary: s.summary(&a, now),
+		Summary: s.summarizeEvidence(&a, now),
 	}
-	out.Next = s.next(c, &out, now)
+	out.Next = s.describeNextChange(c, &out, now)
 	return out
 }
 
 func (s *State) describeRule(c *Params, a *assessment, now int64) string {
 	switch s.Rule {
 	case FailingRequests, ElevatedErrors:
-		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), percent(a.errorRate), percent(a.peerErrorRate))
+		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), formatPercent(a.errorRate), formatPercent(a.peerErrorRate))
 	case FailingProbes, ProbesOverruled, FailingProbesOnly:
-		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), percent(a.probeFailureRate), percent(c.ProbeFailureThreshold))
+		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), formatPercent(a.probeFailureRate), formatPercent(c.ProbeFailureThreshold))
 	case Quarantined:
 		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-now, 0))
 	case DependencyDegraded:
 		if i := int(s.Self.WorstIndex); i < len(c.Dependencies) {
-			return fmt.Sprintf("weight reduced because the instance reports dependency %s as %s degraded", c.Dependencies[i].Name, percent(s.Self.Worst))
+			return fmt.Sprintf("weight reduced because the instance reports dependency %s as %s degraded", c.Dependencies[i].Name, formatPercent(s.Self.Worst))
 		}
 	case ProbeConnectionRefused, ProbersDisagree:
 		return s.Rule.Description() + ": " + s.describeLastProbes(c, now)
@@ -114,8 +116,8 @@ func (s *State) describeProbes(c *Params, a *assessment, now int64) string {
 	case a.probesStale:
 		return fmt.Sprintf("probes: stale, last result %d s ago", now-s.Probes.Last)
 	}
-	line := fmt.Sprintf("probes: %s failed; %s", percent(a.probeFailureRate), s.describeLastProbes(c, now))
-	if c.Profile.Outcomes && !a.enoughTraffic && !a.accumulated {
+	line := fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, now))
+	if c.Profile.Outcomes && !a.enoughTraffic && !a.usesFailureRun {
 		line += "; too few requests to confirm the probe results"
 	}
 	return line
@@ -130,8 +132,7 @@ func (c *Params) proberName(prober uint32) string {
 	return fmt.Sprintf("prober %d", prober)
 }
 
-// HasEnoughTraffic reports whether there are enough request results at tick now to decide without
-// probes.
+// HasEnoughTraffic reports whether the instance serves enough requests to judge it without probes.
 func (s *State) HasEnoughTraffic(c *Params, now int64) bool {
 	if !c.Profile.Outcomes {
 		return false
@@ -153,7 +154,7 @@ func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 	case !s.Self.Ready:
 		return "self: not ready"
 	case s.Self.Worst > 0 && int(s.Self.WorstIndex) < len(c.Dependencies):
-		return fmt.Sprintf("self: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, percent(s.Self.Worst))
+		return fmt.Sprintf("self: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, formatPercent(s.Self.Worst))
 	}
 	return "self: ready"
 }
@@ -167,17 +168,17 @@ func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	case a.outcomesStale:
 		return fmt.Sprintf("outcomes: stale, last result %d s ago", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
 	}
-	requests := s.summary(a, now).Requests
-	line := fmt.Sprintf("outcomes: %s of about %d requests failed", percent(a.errorRate), requests)
+	requests := s.summarizeEvidence(a, now).Requests
+	line := fmt.Sprintf("outcomes: %s of about %d requests failed", formatPercent(a.errorRate), requests)
 	switch requests {
 	case 0:
-		return fmt.Sprintf("outcomes: no recent requests; %s of earlier requests failed", percent(a.errorRate)) +
+		return fmt.Sprintf("outcomes: no recent requests; %s of earlier requests failed", formatPercent(a.errorRate)) +
 			s.Outcomes.describeCallerFault(now)
 	case 1:
-		line = fmt.Sprintf("outcomes: 1 recent request, error rate %s", percent(a.errorRate))
+		line = fmt.Sprintf("outcomes: 1 recent request, error rate %s", formatPercent(a.errorRate))
 	}
-	if a.compared {
-		line += fmt.Sprintf(" (%s on the other instances)", percent(a.peerErrorRate))
+	if a.hasPeerRate {
+		line += fmt.Sprintf(" (%s on the other instances)", formatPercent(a.peerErrorRate))
 	} else {
 		line += " (no other instance to compare with)"
 	}
@@ -185,19 +186,19 @@ func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	if n := a.unanswered; n > 0 {
 		line += fmt.Sprintf("; %d requests were abandoned because this instance sent no data for seconds while others responded", n)
 	}
-	if a.compared && a.enoughTraffic && a.errorRate >= c.ErrorRateThreshold && a.excessRate < c.OutlierMargin {
+	if a.hasPeerRate && a.enoughTraffic && a.errorRate >= c.ErrorRateThreshold && a.excessRate < c.OutlierMargin {
 		line += "; the other instances fail at a similar rate: check the release, shared dependencies and clients"
 	}
-	if !a.enoughTraffic && !a.accumulated {
+	if !a.enoughTraffic && !a.usesFailureRun {
 		line += fmt.Sprintf("; too few requests to decide (%d needed)", c.MinRequestVolume)
 	}
 	return line + s.Outcomes.describeCallerFault(now)
 }
 
-// describeCallerFault describes recently excluded results, or returns "" if there are none.
+// describeCallerFault returns a note on recent failures that were blamed on the callers, or "".
 func (o *OutcomeState) describeCallerFault(now int64) string {
 	x := o.CallerFault
-	if x == nil || now-x.At > window {
+	if x == nil || now-x.At > windowSeconds {
 		return ""
 	}
 	return fmt.Sprintf("; ignoring callers in %s, which fail on all instances while other callers succeed (%d of their last %d requests to this instance failed)", x.Name(), x.Failed, x.Results)
@@ -211,51 +212,52 @@ func (x CallerFault) Name() string {
 	return "zone " + x.Caller
 }
 
-// next tells an operator what would change the verdict. During slow start, it also sets out.Ramp.
-func (s *State) next(c *Params, out *Explanation, now int64) string {
+// describeNextChange returns what would change the verdict or weight, as text for an operator. During
+// slow start, it also copies the progress to out.SlowStart.
+func (s *State) describeNextChange(c *Params, out *Explanation, now int64) string {
 	switch {
 	case s.Rule == Exited:
 		return "none: a restarted process registers as a new instance"
 	case s.Rule == LeaseExpired:
-		return "returns when its lease is renewed" + s.Saved.remainingCondition() +
+		return "returns when its lease is renewed" + s.Saved.describeReturnCondition() +
 			"; is deregistered if its port refuses connections"
 	case s.Rule == OperatorEjected:
-		return "returns when the operator's override expires or is removed" + s.Saved.remainingCondition()
+		return "returns when the operator's override expires or is removed" + s.Saved.describeReturnCondition()
 	case s.Rule == Starting:
-		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.Signals(), ", ")
+		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.SignalNames(), ", ")
 	case s.Verdict == Ineligible && s.HealthySince == 0:
 		return fmt.Sprintf("returns to rotation after %d s without failures", c.RecoveryPeriod)
 	case s.Verdict == Ineligible:
 		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-now)
 	case s.Rule == HalfOpen:
 		return fmt.Sprintf("recovers after %d successful requests (%d so far) without failing more than its peers, "+
-			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.halfOpenIdleWait())
+			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.halfOpenIdleTimeout())
 	case s.Verdict == Unknown:
 		return "is reevaluated on the next probe, self-report or request result"
-	case !s.RampDone(c):
-		out.Ramp = fmt.Sprintf("at %s of full weight, step %d of %d", percent(s.RampWeight(c)), s.Step+1, len(c.steps))
-		return "ramping up: " + out.Ramp
+	case !s.SlowStartDone(c):
+		out.SlowStart = fmt.Sprintf("at %s of full weight, step %d of %d", formatPercent(s.SlowStartWeight(c)), s.Step+1, len(c.steps))
+		return "ramping up: " + out.SlowStart
 	}
 	line := fmt.Sprintf("is ejected if over %s of probes fail, or if %s of requests fail and that is %s above the other instances",
-		percent(c.ProbeFailureThreshold), percent(c.ErrorRateThreshold), percent(c.OutlierMargin))
+		formatPercent(c.ProbeFailureThreshold), formatPercent(c.ErrorRateThreshold), formatPercent(c.OutlierMargin))
 	if !c.probesCanEject() || !c.outcomesCanEject() {
 		line += "; the health contract requires failing " + map[bool]string{true: "requests", false: "probes"}[c.outcomesCanEject()] + " for any ejection"
 	}
 	return line
 }
 
-// remainingCondition returns a clause that says what the instance needs to return to rotation,
-// besides a renewed lease or the end of an override. It is empty if that suffices.
-func (b Decision) remainingCondition() string {
+// describeReturnCondition returns what an instance with this verdict must do to enter rotation, as a
+// clause such as " and it passes its first health check". It returns "" for a healthy instance.
+func (d Decision) describeReturnCondition() string {
 	switch {
-	case b.Rule == Starting:
+	case d.Rule == Starting:
 		return " and it passes its first health check"
-	case b.Verdict == Ineligible:
-		return fmt.Sprintf(" and it recovers from its earlier ejection (%s: %s)", b.Rule, b.Rule.Description())
+	case d.Verdict == Ineligible:
+		return fmt.Sprintf(" and it recovers from its earlier ejection (%s: %s)", d.Rule, d.Rule.Description())
 	}
 	return ""
 }
 
-func percent(p Permille) string {
+func formatPercent(p Permille) string {
 	return fmt.Sprintf("%g%%", float64(p)/10)
 }

@@ -6,7 +6,7 @@ type ProberHealth struct {
 	interval int64                   // seconds
 	latest   map[uint32]targetResult // keyed by numeric instance ID
 	failed   int                     // failures in latest
-	swept    int64                   // tick at which expired results were last removed
+	prunedAt int64                   // tick at which expired results were last removed
 }
 
 type targetResult struct {
@@ -14,7 +14,8 @@ type targetResult struct {
 	failed bool
 }
 
-// minSuspectTargets is the number of targets below which a failing majority could be chance.
+// minSuspectTargets is the fewest targets that a prober needs before it can be suspected of being
+// faulty.
 const minSuspectTargets = 5
 
 // NewProberHealth returns a tracker for a prober with the given probe interval in seconds.
@@ -24,7 +25,7 @@ func NewProberHealth(interval int) *ProberHealth {
 
 // Observe records a probe result. Record all results of a tick before calling Suspect, so that
 // simultaneous failures are considered together.
-func (w *ProberHealth) Observe(instance uint32, r Result, now int64) {
+func (w *ProberHealth) Observe(instance uint32, r ProbeResult, now int64) {
 	if w.failed > 0 && w.latest[instance].failed {
 		w.failed--
 	}
@@ -35,10 +36,10 @@ func (w *ProberHealth) Observe(instance uint32, r Result, now int64) {
 	}
 }
 
-// Suspect reports whether the prober saw over half of five or more targets
-// fail within one interval.
+// Suspect reports whether the prober itself appears faulty: it has at least five targets, and most of
+// them failed within the last probe interval.
 func (w *ProberHealth) Suspect(now int64) bool {
-	if 2*w.failed <= minSuspectTargets && now-w.swept < w.interval {
+	if 2*w.failed <= minSuspectTargets && now-w.prunedAt < w.interval {
 		return false // too few failures, whichever results have expired
 	}
 	failed, total := w.Counts(now)
@@ -47,10 +48,10 @@ func (w *ProberHealth) Suspect(now int64) bool {
 
 // Counts returns the number of failed and total targets probed within the interval.
 func (w *ProberHealth) Counts(now int64) (failed, total int) {
-	if now == w.swept {
+	if now == w.prunedAt {
 		return w.failed, len(w.latest)
 	}
-	w.swept = now
+	w.prunedAt = now
 	for i, g := range w.latest {
 		if now-g.at > w.interval {
 			if g.failed {

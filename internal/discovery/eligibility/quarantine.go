@@ -1,7 +1,7 @@
 package eligibility
 
 const (
-	flapLimit       = 5              // this many changes within FlapWindow start a quarantine
+	flapLimit       = 5              // moves in or out of rotation within FlapWindow that start a quarantine
 	quarantineMin   = int64(60)      // seconds; doubles on each repeat
 	quarantineMax   = int64(30 * 60) // seconds
 	quarantineReset = 60 * 60        // seconds without quarantine until the duration resets
@@ -16,7 +16,7 @@ type Quarantine struct {
 	Level uint8 // number of times the duration has doubled
 }
 
-// recordFlap records a move in or out of rotation and reports whether the limit is reached.
+// recordFlap records a move in or out of rotation and reports whether to quarantine the instance.
 func (s *State) recordFlap(now int64) bool {
 	copy(s.Flaps[:], s.Flaps[1:])
 	s.Flaps[flapLimit-1] = now
@@ -36,9 +36,9 @@ func (s *State) RecentFlaps(now int64) (n int) {
 
 func (s *State) quarantined(now int64) bool { return now < s.Quarantine.Until }
 
-// quarantine starts a quarantine, doubling the duration if the previous one was recent, and resets
+// startQuarantine starts a quarantine, doubling the duration if the previous one was recent, and resets
 // the flap count.
-func (s *State) quarantine(now int64) {
+func (s *State) startQuarantine(now int64) {
 	q := &s.Quarantine
 	switch {
 	case q.Until == 0 || now-q.Until >= quarantineReset:

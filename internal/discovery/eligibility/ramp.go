@@ -2,42 +2,42 @@ package eligibility
 
 import "math"
 
-// defaultSteps lists the weights, in thousandths, that an instance goes through during slow start.
-var defaultSteps = []Permille{100, 250, 500, 750, 1000}
+// defaultSlowStartSteps lists the weights, in thousandths, that an instance goes through during slow start.
+var defaultSlowStartSteps = []Permille{100, 250, 500, 750, 1000}
 
-// rampDoneStep is State.Step once slow start has finished. It stays valid if steps are added later.
-const rampDoneStep = math.MaxUint8
+// slowStartDoneStep is State.Step once slow start has finished. It stays valid if steps are added later.
+const slowStartDoneStep = math.MaxUint8
 
-// advanceRamp raises the instance's weight to the next slow start step when that is due, and reports
+// advanceSlowStart raises the instance's weight to the next slow start step when that is due, and reports
 // whether it did. Slow start needs only time, so it also finishes without traffic.
-func (s *State) advanceRamp(c *Params, a *assessment, now int64) bool {
+func (s *State) advanceSlowStart(c *Params, a *assessment, now int64) bool {
 	switch {
-	case s.Verdict == Ineligible || s.Rule == Starting || s.RampDone(c):
+	case s.Verdict == Ineligible || s.Rule == Starting || s.SlowStartDone(c):
 		return false
 	case c.Ramp == 0 && s.HalfOpenSince == 0:
-		s.Step = rampDoneStep
+		s.Step = slowStartDoneStep
 		return true
 	case s.HalfOpenSince != 0: // a half-open test is the first step
 		return false
 	case now-s.StepSince < c.stepSeconds():
 		return false
-	case a.degraded(c, s): // pause while requests are failing
+	case a.shouldLowerWeight(c, s): // pause while requests are failing
 		s.StepSince = now
 		return false
 	}
 	s.Step, s.StepSince = s.Step+1, now
-	if s.RampDone(c) {
-		s.Step = rampDoneStep
+	if s.SlowStartDone(c) {
+		s.Step = slowStartDoneStep
 	}
 	return true
 }
 
-// RampWeight returns the fraction of its weight that the instance has at its current slow start step.
+// SlowStartWeight returns the fraction of its weight that the instance has at its current slow start step.
 // It is ignored if all instances are still in slow start.
-func (s *State) RampWeight(c *Params) Permille { return c.steps[min(int(s.Step), len(c.steps)-1)] }
+func (s *State) SlowStartWeight(c *Params) Permille { return c.steps[min(int(s.Step), len(c.steps)-1)] }
 
-// RampDone reports whether the instance has finished slow start, the gradual rise to full weight.
-func (s *State) RampDone(c *Params) bool { return int(s.Step) >= len(c.steps)-1 }
+// SlowStartDone reports whether the instance has finished slow start, the gradual rise to full weight.
+func (s *State) SlowStartDone(c *Params) bool { return int(s.Step) >= len(c.steps)-1 }
 
 // stepSeconds returns how long an instance stays at each weight during slow start.
 func (c *Params) stepSeconds() int64 { return int64(c.Ramp) / int64(len(c.steps)-1) }

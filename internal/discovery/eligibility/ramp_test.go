@@ -7,8 +7,8 @@ import (
 )
 
 // simulateRamp probes an instance every 5s and returns its ramp weight after each second.
-func simulateRamp(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) outcome.Outcomes) (weights []Permille, s State) {
-	params := Prepare(c)
+func simulateRamp(c Contract, seconds int64, result func(now int64) ProbeResult, calls func(now int64) outcome.Outcomes) (weights []Permille, s State) {
+	params := NewParams(c)
 	s.RegisteredAt = 1
 	for now := int64(1); now <= seconds; now++ {
 		e := Evidence{}
@@ -19,30 +19,30 @@ func simulateRamp(c Contract, seconds int64, result func(now int64) Result, call
 		if o := calls(now); o.OK+o.Failed > 0 {
 			e.Outcomes = []outcome.Outcomes{o}
 		}
-		s.Advance(params, e, Facts{}, now)
-		weights = append(weights, s.RampWeight(params))
+		s.Advance(params, e, ForcedEjection{}, now)
+		weights = append(weights, s.SlowStartWeight(params))
 	}
 	return weights, s
 }
 
-func alwaysGood(int64) Result { return Good }
+func alwaysGood(int64) ProbeResult { return Good }
 
 func noTraffic(int64) outcome.Outcomes { return outcome.Outcomes{} }
 
 func TestRamp_StepsOverOneMinute(t *testing.T) {
-	weights, s := simulateRamp(Default(), 62, alwaysGood, noTraffic)
+	weights, s := simulateRamp(DefaultContract(), 62, alwaysGood, noTraffic)
 	for at, want := range map[int64]Permille{2: 100, 17: 250, 32: 500, 47: 750, 62: 1000} {
 		if got := weights[at-1]; got != want {
-			t.Errorf("weight after %d s = %s, want %s", at, percent(got), percent(want))
+			t.Errorf("weight after %d s = %s, want %s", at, formatPercent(got), formatPercent(want))
 		}
 	}
-	if !s.RampDone(Prepare(Default())) {
+	if !s.SlowStartDone(NewParams(DefaultContract())) {
 		t.Error("ramp did not finish")
 	}
 }
 
 func TestRamp_RestartsAfterRecovery(t *testing.T) {
-	weights, _ := simulateRamp(Default(), 240, func(now int64) Result {
+	weights, _ := simulateRamp(DefaultContract(), 240, func(now int64) ProbeResult {
 		if now > 100 && now <= 105 {
 			return Refused
 		}
@@ -55,66 +55,66 @@ func TestRamp_RestartsAfterRecovery(t *testing.T) {
 		}
 	}
 	if weights[99] != 1000 || back == 0 || weights[239] != 1000 {
-		t.Errorf("weight was %s, at the first step until tick %d, then %s; want a complete second ramp", percent(weights[99]), back, percent(weights[239]))
+		t.Errorf("weight was %s, at the first step until tick %d, then %s; want a complete second ramp", formatPercent(weights[99]), back, formatPercent(weights[239]))
 	}
 }
 
 func TestRamp_Disabled(t *testing.T) {
-	c := Default()
+	c := DefaultContract()
 	c.Ramp = 0
 	if weights, _ := simulateRamp(c, 3, alwaysGood, noTraffic); weights[1] != 1000 {
-		t.Errorf("weight = %s, want 100%%", percent(weights[1]))
+		t.Errorf("weight = %s, want 100%%", formatPercent(weights[1]))
 	}
 }
 
 func TestRamp_CompletesAtLowTraffic(t *testing.T) {
 	for name, o := range map[string]outcome.Outcomes{"success": {Span: 1, OK: 1, Reporters: 1}, "failure": {Span: 1, Failed: 1, Reporters: 1, Failing: 1}} {
-		weights, _ := simulateRamp(Default(), 70, alwaysGood, func(now int64) outcome.Outcomes {
+		weights, _ := simulateRamp(DefaultContract(), 70, alwaysGood, func(now int64) outcome.Outcomes {
 			if now%60 == 30 {
 				return o
 			}
 			return outcome.Outcomes{}
 		})
 		if weights[69] != 1000 {
-			t.Errorf("one %s per minute: weight = %s, want 100%%", name, percent(weights[69]))
+			t.Errorf("one %s per minute: weight = %s, want 100%%", name, formatPercent(weights[69]))
 		}
 	}
 }
 
 func TestRamp_AddedStepsDoNotRestartIt(t *testing.T) {
-	_, s := simulateRamp(Default(), 70, alwaysGood, noTraffic)
-	c := Default()
+	_, s := simulateRamp(DefaultContract(), 70, alwaysGood, noTraffic)
+	c := DefaultContract()
 	c.Steps = []Permille{10, 20, 30, 40, 50, 60, 70, 80, 90, 1000}
-	if params := Prepare(c); !s.RampDone(params) || s.RampWeight(params) != 1000 {
-		t.Errorf("weight = %s, want 100%%", percent(s.RampWeight(params)))
+	if params := NewParams(c); !s.SlowStartDone(params) || s.SlowStartWeight(params) != 1000 {
+		t.Errorf("weight = %s, want 100%%", formatPercent(s.SlowStartWeight(params)))
 	}
 }
 
 func TestQuarantine_BacksOffAndResets(t *testing.T) {
 	s, now := State{}, int64(10_000)
 	for i, want := range []int64{60, 120, 240, 480, 960, 1800, 1800} {
-		s.quarantine(now)
+		s.startQuarantine(now)
 		if got := s.Quarantine.Until - now; got != want {
 			t.Errorf("quarantine %d lasts %d s, want %d", i+1, got, want)
 		}
 		now = s.Quarantine.Until + 100
 	}
 	now = s.Quarantine.Until + 3600
-	if s.quarantine(now); s.Quarantine.Until-now != 60 {
+	if s.startQuarantine(now); s.Quarantine.Until-now != 60 {
 		t.Errorf("quarantine after a stable hour lasts %d s, want 60", s.Quarantine.Until-now)
 	}
 }
 
 func TestAdvance_LeaseExpiryEjectsUnknownInstance(t *testing.T) {
-	params := Prepare(Default())
-	_, s := simulateRamp(Default(), 60, alwaysGood, noTraffic)
+	params := NewParams(DefaultContract())
+	_, s := simulateRamp(DefaultContract(), 60, alwaysGood, noTraffic)
 	for now := int64(61); now <= 120; now++ {
-		s.Advance(params, Evidence{}, Facts{}, now)
+		s.Advance(params, Evidence{}, ForcedEjection{}, now)
 	}
 	if s.Verdict != Unknown || s.Rule != NoRecentEvidence {
 		t.Fatalf("verdict = %s (%s), want unknown (no-recent-evidence)", s.Verdict, s.Rule)
 	}
-	if ch, _, _ := s.Advance(params, Evidence{}, Facts{LeaseExpired: true}, 121); ch.To != Ineligible || ch.Rule != LeaseExpired {
+	if ch, _, _ := s.Advance(params, Evidence{}, ForcedEjection{LeaseExpired: true}, 121); ch.To != Ineligible || ch.Rule != LeaseExpired {
 		t.Errorf("verdict = %s (%s), want ineligible (lease-expired)", ch.To, ch.Rule)
 	}
 }

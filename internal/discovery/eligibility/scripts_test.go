@@ -55,8 +55,8 @@ func TestAdvance_Scripts(t *testing.T) {
 
 type script struct {
 	contract  Contract
-	ticks     map[int64]*Evidence // this and the other maps are keyed by tick
-	facts     map[int64]Facts     // in effect until the next entry
+	ticks     map[int64]*Evidence      // this and the other maps are keyed by tick
+	facts     map[int64]ForcedEjection // in effect until the next entry
 	explain   map[int64]bool
 	newLeader map[int64]bool
 	lost      map[int64]bool // ticks that are skipped
@@ -64,7 +64,7 @@ type script struct {
 }
 
 func parseScript(t *testing.T, text string) *script {
-	s := &script{contract: Default(), ticks: map[int64]*Evidence{}, facts: map[int64]Facts{}, explain: map[int64]bool{}, newLeader: map[int64]bool{}, lost: map[int64]bool{}}
+	s := &script{contract: DefaultContract(), ticks: map[int64]*Evidence{}, facts: map[int64]ForcedEjection{}, explain: map[int64]bool{}, newLeader: map[int64]bool{}, lost: map[int64]bool{}}
 	for i, line := range strings.Split(text, "\n") {
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(line)
@@ -129,9 +129,9 @@ func (s *script) parseCommand(e *Evidence, at int64, fields []string) error {
 			return err
 		}
 		p := Probe{Prober: uint32(n), Count: 1, Suspect: len(fields) > 3 && fields[3] == "suspect"}
-		for r, name := range results {
+		for r, name := range probeResultNames {
 			if strings.ReplaceAll(name, " ", "-") == fields[2] {
-				p.Result = Result(r)
+				p.Result = ProbeResult(r)
 			}
 		}
 		e.Probes = append(e.Probes, p)
@@ -149,7 +149,7 @@ func (s *script) parseCommand(e *Evidence, at int64, fields []string) error {
 	case "caller-fault":
 		return parseCallerFault(e, fields[1:])
 	case "fact":
-		f := Facts{}
+		f := ForcedEjection{}
 		switch fields[1] {
 		case "exited":
 			f.Exited = true
@@ -219,7 +219,7 @@ func parseRequests(e *Evidence, fields []string) error {
 			return fmt.Errorf("unknown argument %q", k)
 		}
 	}
-	first := func(n int) (s outcome.Sketch) {
+	first := func(n int) (s outcome.ClientSet) {
 		for i := range n {
 			s = s.With(uint64(i))
 		}
@@ -233,7 +233,7 @@ func parseRequests(e *Evidence, fields []string) error {
 	}
 	for i := range failing { // the failures are divided evenly
 		n := (uint64(o.Failed) + uint64(i)) / uint64(failing)
-		o.Sources = o.Sources.Merge(outcome.Sources{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
+		o.Sources = o.Sources.Merge(outcome.FailuresByClient{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
 	}
 	e.Outcomes = append(e.Outcomes, *o)
 	return nil
@@ -285,7 +285,7 @@ func (s *script) parseContract(fields []string) error {
 		case "dependency":
 			name, effect, _ := strings.Cut(v, ":")
 			d := Dependency{Name: name, Effect: DependencyEffect(effect)}
-			if d.Effect == Unready {
+			if d.Effect == EffectUnready {
 				d.Shared = &no
 			}
 			s.contract.Dependencies = append(s.contract.Dependencies, d)
@@ -309,7 +309,7 @@ func (s *script) runSparse() string {
 
 func (s *script) evaluate(shouldEvaluate func(now, due int64) bool) string {
 	var b strings.Builder
-	c, state, facts, due := Prepare(s.contract), State{RegisteredAt: 1}, Facts{}, int64(math.MaxInt64)
+	c, state, facts, due := NewParams(s.contract), State{RegisteredAt: 1}, ForcedEjection{}, int64(math.MaxInt64)
 	for now := int64(1); now <= s.end; now++ {
 		if s.lost[now] {
 			continue
@@ -339,7 +339,7 @@ func (s *script) evaluate(shouldEvaluate func(now, due int64) bool) string {
 }
 
 func (s *State) formatChange(c *Params, ch Change, now int64) string {
-	line := fmt.Sprintf("%4d  %-10s %-25s weight %4d", now, s.Verdict, s.Rule, int(s.Weight)*int(s.RampWeight(c))/1000)
+	line := fmt.Sprintf("%4d  %-10s %-25s weight %4d", now, s.Verdict, s.Rule, int(s.Weight)*int(s.SlowStartWeight(c))/1000)
 	if ch.Quarantined {
 		line += fmt.Sprintf("  quarantined until %d", s.Quarantine.Until)
 	}

@@ -14,9 +14,9 @@ const (
 	Ineligible
 )
 
-var verdicts = [...]string{"unknown", "eligible", "degraded", "ineligible"}
+var verdictNames = [...]string{"unknown", "eligible", "degraded", "ineligible"}
 
-func (v Verdict) String() string { return verdicts[min(int(v), len(verdicts)-1)] }
+func (v Verdict) String() string { return verdictNames[min(int(v), len(verdictNames)-1)] }
 
 // inRotation reports whether an instance with this verdict and rule receives traffic.
 func (v Verdict) inRotation(rule Rule) bool { return v != Ineligible && rule != Starting }
@@ -26,7 +26,7 @@ func (v Verdict) MarshalText() ([]byte, error) { return []byte(v.String()), nil 
 
 // UnmarshalText reads a verdict's name.
 func (v *Verdict) UnmarshalText(text []byte) error {
-	for i, name := range verdicts {
+	for i, name := range verdictNames {
 		if name == string(text) {
 			*v = Verdict(i)
 			return nil
@@ -39,16 +39,17 @@ func (v *Verdict) UnmarshalText(text []byte) error {
 // remain stable.
 type Rule uint8
 
+// Reasons for a verdict. Exited and all later ones eject the instance.
 const (
 	Starting Rule = iota
 	Serving
-	ProbesOverruled
-	ProbersDisagree
+	ProbesOverruled // probes fail, but client requests succeed
+	ProbersDisagree // one prober succeeds and the other fails
 	NoRecentEvidence
-	ElevatedErrors
+	ElevatedErrors // failing requests lower the weight
 	DependencyDegraded
-	HalfOpen
-	FailingProbesOnly
+	HalfOpen          // limited traffic tests whether the instance has recovered
+	FailingProbesOnly // failing probes lower the weight; the health contract forbids ejection
 	Exited
 	LeaseExpired
 	OperatorEjected
@@ -57,18 +58,17 @@ const (
 	SelfReportedDraining
 	SelfReportedUnready
 	DependencyDown
-	FailingRequests
-	FailingProbes
-	FailingWithoutProbes
-	FailWhenStale
+	FailingRequests      // ejected because requests fail
+	FailingProbes        // ejected because probes fail
+	FailingWithoutProbes // requests fail, and probes are missing or unreliable
+	FailWhenStale        // ejected for lack of evidence, as the health contract demands
 	Quarantined
 )
 
-// rules gives each rule's name and description, and whether it is based on evidence. Only
-// evidence-based changes count towards quarantine.
+// rules gives the name and description of each reason for a verdict.
 var rules = [...]struct {
 	name, description string
-	evidence          bool
+	evidence          bool // based on evidence, so changes count towards quarantine
 }{
 	Starting:                {"starting", "the instance has not become ready yet", false},
 	Serving:                 {"serving", "no health problems detected", true},
@@ -117,14 +117,15 @@ func (r Rule) isSelfReported() bool {
 	return r == SelfReportedDraining || r == SelfReportedUnready || r == DependencyDown
 }
 
-// isFact reports whether the rule is an exit, lease expiry or operator override. See [Facts].
-func (r Rule) isFact() bool { return r == Exited || r == LeaseExpired || r == OperatorEjected }
+// isForcedEjection reports whether the rule is an exit, lease expiry or manual ejection.
+func (r Rule) isForcedEjection() bool {
+	return r == Exited || r == LeaseExpired || r == OperatorEjected
+}
 
 // IsHardFailure reports whether the rule ejects at once, without waiting for failures to add up.
 func (r Rule) IsHardFailure() bool {
 	return r == ProbeConnectionRefused || r == ClientConnectionRefused
 }
 
-// IsEvidenceBased reports whether the rule is based on health signals rather than registry state or
-// an override.
+// IsEvidenceBased reports whether the rule depends on probes, self-reports or request outcomes.
 func (r Rule) IsEvidenceBased() bool { return rules[min(int(r), len(rules)-1)].evidence }

@@ -22,16 +22,16 @@ import (
 // Reasons of alerts about a service.
 const (
 	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
-	ReasonGuardTripped       alert.Reason = "GuardTripped"
+	ReasonGuardTripped       alert.Reason = "GuardTripped" // the fraction guard is active: too few healthy instances
 	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
 	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
 	ReasonClientsFailing     alert.Reason = "ClientsFailing"
-	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed"
+	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed" // instances vanished from their source
 	ReasonSlowPropagation    alert.Reason = "SlowPropagation"
 )
 
-// serviceReasons is ordered by severity.
-var serviceReasons = []alert.Reason{
+// serviceAlertReasons is ordered by severity.
+var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
 	ReasonClientsFailing, ReasonRemovalUnconfirmed, ReasonSlowPropagation,
 }
@@ -46,39 +46,39 @@ const (
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
 )
 
-// checkView raises or resolves a service's alerts for having no healthy instances, too few of them
-// (in the zones that guards lists), or no recent health data.
-func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState, eval *evaluate.Evaluator) {
-	unknown, total := eval.StaleCounts(name)
+// updateHealthAlerts raises or resolves three alerts of a service: no healthy instances, an active
+// fraction guard, and no recent evidence.
+func (s *alertSet) updateHealthAlerts(service string, noneHealthy bool, guards []FractionGuardStatus, eval *evaluate.Evaluator) {
+	unknown, total := eval.StaleCounts(service)
 	if noneHealthy {
-		s.raise(name, alert.New(ReasonNoHealthyInstances,
-			"No healthy instances. Run `fairlead explain {service}`.", name))
+		s.raise(service, alert.New(ReasonNoHealthyInstances,
+			"No healthy instances. Run `fairlead explain {service}`.", service))
 	} else {
-		s.resolve(name, ReasonNoHealthyInstances)
+		s.resolve(service, ReasonNoHealthyInstances)
 	}
 	if len(guards) > 0 {
-		s.raise(name, guardAlert(name, guards))
+		s.raise(service, fractionGuardAlert(service, guards))
 	} else {
-		s.resolve(name, ReasonGuardTripped)
+		s.resolve(service, ReasonGuardTripped)
 	}
 	if unknown > 0 && 2*unknown >= total {
-		s.raise(name, alert.New(ReasonHealthUnknown,
+		s.raise(service, alert.New(ReasonHealthUnknown,
 			"No recent health data for {unknown} of {total} instances; their routing is unchanged. "+
-				"Run `fairlead instances {service}`.", unknown, total, name))
+				"Run `fairlead instances {service}`.", unknown, total, service))
 	} else {
-		s.resolve(name, ReasonHealthUnknown)
+		s.resolve(service, ReasonHealthUnknown)
 	}
 }
 
-// guardAlert returns the alert that the named service has too few healthy instances in some zones.
-func guardAlert(name string, guards []GuardState) alert.Alert {
+// fractionGuardAlert returns the alert that a service has too few healthy instances in some zones.
+func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Alert {
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
 	for _, g := range guards {
 		zone := cmp.Or(g.Zone, "zones with too few instances to count separately")
 		text := fmt.Sprintf("%d/%d of %s in %s", g.InRotation, g.Counted, g.Group, zone)
 		if g.Decision != assemble.Undecided {
-			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.By, "an operator"))
+			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.DecidedBy, "an operator"))
 		}
 		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
 			effect = "Unhealthy instances still receive traffic, in case the health check is wrong."
@@ -86,22 +86,22 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 		groups = append(groups, text)
 	}
 	effect += " Run `fairlead instances {service}`."
-	undecided := func(g GuardState) bool { return g.Decision == assemble.Undecided }
+	undecided := func(g FractionGuardStatus) bool { return g.Decision == assemble.Undecided }
 	if guards[0].Mode == assemble.HoldForOperator && slices.ContainsFunc(guards, undecided) {
 		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead health guard decline {service}` to keep them."
 	}
 	a := alert.New(ReasonGuardTripped, "Too few healthy instances ({groups}). "+effect,
-		strings.Join(groups, "; "), name)
+		strings.Join(groups, "; "), service)
 	a.Details["mode"] = string(guards[0].Mode)
 	return a
 }
 
 // checkAlerts updates the alerts for missing instances and for clients that fail on every instance.
-func (t *term) checkAlerts() {
+func (t *leaderState) checkAlerts() {
 	unconfirmed, clients := t.inventory.PendingRemovals(), map[string][]string{}
-	for _, c := range t.ingest.Attributions() {
-		group := eligibility.CallerFault{Revision: c.Revision, Caller: c.Caller}
+	for _, c := range t.ingest.FaultyCallers() {
+		group := eligibility.CallerFault{Revision: c.IsRevision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
 	for name := range t.services {
@@ -124,8 +124,8 @@ func (t *term) checkAlerts() {
 }
 
 // checkPropagation updates the alerts about clients that are slow to acknowledge endpoint removals.
-func (t *term) checkPropagation() {
-	missed := t.engine.cfg.Acks.MissedObjectives()
+func (t *leaderState) checkPropagation() {
+	missed := t.engine.cfg.Acks.SlowPropagationByService()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name := range t.services {
@@ -138,31 +138,31 @@ func (t *term) checkPropagation() {
 	}
 }
 
-// recordEvent stores an event, unless the service is being deleted.
-func (t *term) recordEvent(name string, a alert.Alert) {
+// recordEvent adds an alert to a service's event log, unless the service is being deleted.
+func (t *leaderState) recordEvent(name string, a alert.Alert) {
 	if t.leader.IsActive(name) {
-		e := event.Event{Service: name, At: t.engine.cfg.Now().UTC(), Kind: "alert"}.With(a)
+		e := event.Event{Service: name, At: t.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
 		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
-		t.records.Post(store.Write{Key: key, Unconditional: true, Body: encode(e)})
+		t.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
 	}
 }
 
 // ServiceAlerts returns the active alerts of a service, most severe first.
 func (e *Engine) ServiceAlerts(name string) (out []alert.Alert) {
-	e.withTerm(func(t *term) { out = t.alerts.forService(name) })
+	e.withLeaderState(func(t *leaderState) { out = t.alerts.forService(name) })
 	return out
 }
 
 // Alerts returns the active alerts about discovery as a whole.
 func (e *Engine) Alerts() (out []alert.Alert) {
-	e.withTerm(func(t *term) {
+	e.withLeaderState(func(t *leaderState) {
 		out = t.proberAlerts()
-		if d, err := t.archiver.Outage(); d >= time.Minute {
+		if d, err := t.archiver.BucketOutage(); d >= time.Minute {
 			out = append(out, alert.New(ReasonBucketUnavailable,
 				"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
 					"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
 					"Check that the bucket is writable and has free space.",
-				d, err, t.archiver.Evidence.Pending(), t.archiver.Evidence.Dropped(), t.records.Stored()))
+				d, err, t.archiver.Evidence.PendingTicks(), t.archiver.Evidence.DroppedTicks(), t.records.StoredCount()))
 		}
 		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
 			out = append(out, alert.New(ReasonViewUpdatesDelayed,
@@ -173,7 +173,7 @@ func (e *Engine) Alerts() (out []alert.Alert) {
 	return out
 }
 
-func (t *term) proberAlerts() (out []alert.Alert) {
+func (t *leaderState) proberAlerts() (out []alert.Alert) {
 	const next = " Run `fairlead cluster probers`."
 	probers, unassigned := t.probes.Probers()
 	var names []string
@@ -194,7 +194,7 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 	if len(names) > 0 {
 		unknown := 0
 		for name := range t.services {
-			unknown += t.eval.Counts(name)[view.Unknown]
+			unknown += t.eval.VerdictCounts(name)[view.Unknown]
 		}
 		a := alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
@@ -249,7 +249,7 @@ func (s *alertSet) resolve(service string, reason alert.Reason) {
 
 // forService returns the alerts of a service, most severe first.
 func (s *alertSet) forService(service string) (out []alert.Alert) {
-	for _, reason := range serviceReasons {
+	for _, reason := range serviceAlertReasons {
 		if a, ok := s.active[alertKey{service, reason}]; ok {
 			out = append(out, a)
 		}
@@ -258,7 +258,7 @@ func (s *alertSet) forService(service string) (out []alert.Alert) {
 }
 
 func (s *alertSet) forget(service string) {
-	for _, reason := range serviceReasons {
+	for _, reason := range serviceAlertReasons {
 		delete(s.active, alertKey{service, reason})
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// detectionLatency returns the detection histogram's count and sum for service s.
+// ejectionLatency returns the detection histogram's count and sum for service s.
 func (r *fixture) detectionLatency(path, stage string) (count uint64, sum float64) {
 	r.t.Helper()
 	all, err := r.promRegistry.Gather()
@@ -46,7 +46,7 @@ func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
 		defer l.stop()
 		time.Sleep(2 * time.Second)
 		one, two := r.newProber(l, "p1"), r.newProber(l, "p2")
-		good := func(n int, except map[string]eligibility.Result) {
+		good := func(n int, except map[string]eligibility.ProbeResult) {
 			for range n {
 				time.Sleep(time.Second)
 				one.reportAll(eligibility.Good, except)
@@ -58,15 +58,15 @@ func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
 		one.reportRefused("i1")
 		time.Sleep(300 * time.Millisecond)
 		two.reportRefused("i1")
-		time.Sleep(urgentWindow)
+		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
-		if n, sum := r.detectionLatency("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+urgentWindow.Seconds() {
+		if n, sum := r.detectionLatency("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+urgentPublishInterval.Seconds() {
 			t.Errorf("hard verdict: count = %d, sum = %gs, want 1, about 0.3s", n, sum)
 		}
 		if n, sum := r.detectionLatency("hard", "published"); n != 1 || sum > 0.06 {
 			t.Errorf("hard publication: count = %d, sum = %gs, want 1, at most 0.06s", n, sum)
 		}
-		good(12, map[string]eligibility.Result{"i1": eligibility.Refused, "i2": eligibility.TimedOut})
+		good(12, map[string]eligibility.ProbeResult{"i1": eligibility.Refused, "i2": eligibility.TimedOut})
 		synctest.Wait()
 		if n, sum := r.detectionLatency("soft", "verdict"); n != 1 || sum < 1 || sum > 10 {
 			t.Errorf("soft verdict: count = %d, sum = %gs, want 1, 1s to 10s", n, sum)
@@ -74,7 +74,7 @@ func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
 		if n, _ := r.detectionLatency("soft", "published"); n != 1 {
 			t.Errorf("soft publication: count = %d, want 1", n)
 		}
-		l.inspect(func(t *term) { t.detection.forget("s") })
+		l.inspect(func(t *leaderState) { t.latency.forget("s") })
 		if n, _ := r.detectionLatency("hard", "verdict"); n != 0 {
 			t.Error("deleted service still has metrics")
 		}

@@ -37,8 +37,8 @@ type Term interface {
 	Epoch() view.Epoch
 	// Commit writes atomically, unless leadership was lost. With no writes it only checks that.
 	Commit(ctx context.Context, writes []store.Write) error
-	// Sequence advances whenever a document of one of the kinds changes.
-	Sequence(kinds ...string) uint64
+	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
+	LastChange(kinds ...string) uint64
 }
 
 // Deployments is the deployment state that the engine reads. It is safe for concurrent use.
@@ -53,11 +53,11 @@ type Deployments interface {
 	IsActive(service string) bool
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
-	// Excluded reports whether the host is revoked or retired.
-	Excluded(host string) bool
-	// Evicted reports whether the service lost serving instances on an excluded host that are not
-	// replaced yet. A change advances the sequence that Routes returns.
-	Evicted(service string) bool
+	// IsHostExcluded reports whether the host is revoked or retired.
+	IsHostExcluded(host string) bool
+	// HasInstancesOnExcludedHosts reports whether a routed revision still has an instance placed on a
+	// revoked or retired host. A change advances the sequence that Routes returns.
+	HasInstancesOnExcludedHosts(service string) bool
 	// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
 	ReadyPath(service, revision string) string
 }
@@ -68,40 +68,40 @@ type Leader interface {
 	Deployments
 }
 
-// Publisher sends services' endpoint lists (views) to subscribers, in order and without waiting for
-// them. Begin and End mark a period of leadership. See viewwatch.Watch.
+// Publisher sends views to subscribers, in order and without waiting for them. BeginTerm and
+// EndTerm mark a period of leadership. See viewwatch.Watch.
 type Publisher interface {
-	Begin(view.Epoch)
+	BeginTerm(view.Epoch)
 	Publish(*view.Service, viewdiff.ChangeKind)
 	Forget(service string)
-	End()
+	EndTerm()
 }
 
 // AckTracker reports how far subscribers are behind the published views. See acks.Tracker.
 type AckTracker interface {
-	// StaleCallers returns the callers whose views may still name one of the instances.
+	// StaleCallers returns the clients whose cached views may still list one of the instances.
 	StaleCallers(service string, instances []string) routing.StaleCallers
-	// MissedObjectives describes, by service, where endpoint removals reach clients too slowly.
-	MissedObjectives() map[string]string
-	// Load returns the backlog since the previous call.
-	Load() slo.Load
-	// SetShedding announces how long overload delays non-urgent changes; zero means it is over.
+	// SlowPropagationByService describes, by service, where endpoint removals reach clients too slowly.
+	SlowPropagationByService() map[string]string
+	// SampleLoad measures how backed up the sending of views has been since the previous call.
+	SampleLoad() slo.Load
+	// SetShedding announces the delay applied to non-urgent updates during overload. Zero ends it.
 	SetShedding(window time.Duration, reason string)
 }
 
-// noSubscribers is the no-op Publisher and AckTracker.
-type noSubscribers struct{}
+// noopPublisher is the Publisher and AckTracker for an engine without subscribers.
+type noopPublisher struct{}
 
-func (noSubscribers) Begin(view.Epoch)                           {}
-func (noSubscribers) Publish(*view.Service, viewdiff.ChangeKind) {}
-func (noSubscribers) Forget(string)                              {}
-func (noSubscribers) Load() slo.Load                             { return slo.Load{} }
-func (noSubscribers) SetShedding(time.Duration, string)          {}
-func (noSubscribers) StaleCallers(string, []string) routing.StaleCallers {
+func (noopPublisher) BeginTerm(view.Epoch)                           {}
+func (noopPublisher) Publish(*view.Service, viewdiff.ChangeKind)     {}
+func (noopPublisher) Forget(string)                                  {}
+func (noopPublisher) SampleLoad() slo.Load                           { return slo.Load{} }
+func (noopPublisher) SetShedding(delay time.Duration, reason string) {}
+func (noopPublisher) StaleCallers(string, []string) routing.StaleCallers {
 	return routing.StaleCallers{}
 }
-func (noSubscribers) MissedObjectives() map[string]string { return nil }
-func (noSubscribers) End()                                {}
+func (noopPublisher) SlowPropagationByService() map[string]string { return nil }
+func (noopPublisher) EndTerm()                                    {}
 
 // Config configures an Engine. Store, Bucket and Sources are required.
 type Config struct {
@@ -111,30 +111,27 @@ type Config struct {
 	Bucket bucket.Bucket
 	// Sources returns the sources of instances for a leadership term.
 	Sources func(Leader) []source.Source
-	// Views receives published views. It may be nil.
-	Views Publisher
-	// Acks tracks the subscribers of Views; nil means that there are none.
+	// Publisher sends views to subscribed clients. It may be nil.
+	Publisher Publisher
+	// Acks tracks which views the clients have acknowledged. It may be nil.
 	Acks AckTracker
-	// Now is used only to number a cluster's first tick and for displayed timestamps. The default is
-	// time.Now.
-	Now func() time.Time
-	// Logger is optional.
-	Logger *slog.Logger
-	// Metrics is optional.
-	Metrics *prometheus.Registry
+	// Now returns the wall-clock time. It does not pace ticks. The default is time.Now.
+	Now     func() time.Time
+	Logger  *slog.Logger         // optional
+	Metrics *prometheus.Registry // optional
 }
 
-// Engine runs discovery on a control-plane replica. It has state only while the replica is the
-// leader. It is safe for concurrent use.
+// Engine tracks instances, evaluates their health and publishes views. It is active only while this
+// control-plane replica is the leader. It is safe for concurrent use.
 type Engine struct {
 	cfg Config
 	log *slog.Logger
 
 	mu      sync.Mutex
-	term    *term // nil on a standby and during the rebuild
+	state   *leaderState // nil until this replica is the leader and has loaded its state
 	changed notify.Broadcast
 
-	detectionLatency *prometheus.HistogramVec // nil without Config.Metrics
+	ejectionLatency *prometheus.HistogramVec // nil without Config.Metrics
 }
 
 // New returns an Engine that is idle until Run is called.
@@ -143,16 +140,16 @@ func New(cfg Config) *Engine {
 		cfg.Now = time.Now
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	if cfg.Views == nil {
-		cfg.Views = noSubscribers{}
+	if cfg.Publisher == nil {
+		cfg.Publisher = noopPublisher{}
 	}
 	if cfg.Acks == nil {
-		cfg.Acks = noSubscribers{}
+		cfg.Acks = noopPublisher{}
 	}
 	cfg.Bucket = history.BoundedBucket(cfg.Bucket)
 	e := &Engine{cfg: cfg, log: cfg.Logger}
 	if cfg.Metrics != nil {
-		e.detectionLatency = newDetectionHistogram(cfg.Metrics)
+		e.ejectionLatency = newEjectionLatencyHistogram(cfg.Metrics)
 		cfg.Metrics.MustRegister(newProberCollector(e), newCollector(e), newStateCollector(e))
 	}
 	return e
@@ -168,28 +165,27 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 	if t == nil {
 		return // leadership was lost during the rebuild
 	}
-	e.setTerm(t)
-	defer e.setTerm(nil)
+	e.setLeaderState(t)
+	defer e.setLeaderState(nil)
 	defer t.tasks.Wait()
 	t.tasks.Go(func() { t.records.Run(ctx) })
-	t.tasks.Go(func() { t.archiver.RunEvidence(ctx, t.flush) })
+	t.tasks.Go(func() { t.archiver.RunEvidenceFlusher(ctx, t.archiveDue) })
 	t.tasks.Go(func() { t.probes.Run(ctx) })
 	defer t.probes.Close()
-	t.tasks.Go(func() { t.archiver.RunRecords(ctx) })
-	defer e.cfg.Views.End()
+	t.tasks.Go(func() { t.archiver.RunHistoryArchiver(ctx) })
+	defer e.cfg.Publisher.EndTerm()
 	t.run(ctx)
 }
 
-// Minimum intervals between publications outside the once-per-second cycle. The first change is
-// published immediately, and later ones are batched. Routes have a shorter window because they arrive
-// in one commit and a rollout is waiting for them.
+// Minimum intervals between view updates that cannot wait for the next tick. The first change is
+// published immediately, and later ones are batched.
 const (
-	urgentWindow = 50 * time.Millisecond
-	routeWindow  = 2 * time.Millisecond
+	urgentPublishInterval = 50 * time.Millisecond // for exits, refused connections and the like
+	routePublishInterval  = 2 * time.Millisecond  // for route changes, on which rollouts wait
 )
 
 // run ticks once a second and publishes urgent changes in between, until ctx is done.
-func (t *term) run(ctx context.Context) {
+func (t *leaderState) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	rerouted := t.leader.RoutesChanged()
@@ -203,10 +199,10 @@ func (t *term) run(ctx context.Context) {
 			t.tick(ctx)
 		case <-rerouted:
 			rerouted = t.leader.RoutesChanged()
-			flushTimer = time.After(routeWindow - min(routeWindow, time.Since(lastFlush)))
+			flushTimer = time.After(routePublishInterval - min(routePublishInterval, time.Since(lastFlush)))
 		case <-t.urgent:
 			if flushTimer == nil {
-				flushTimer = time.After(urgentWindow - min(urgentWindow, time.Since(lastFlush)))
+				flushTimer = time.After(urgentPublishInterval - min(urgentPublishInterval, time.Since(lastFlush)))
 			}
 		case <-flushTimer:
 			flushTimer = nil
@@ -216,57 +212,57 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// requestFlush schedules the publication of urgent changes within urgentWindow.
-func (t *term) requestFlush() { notify.Signal(t.urgent) }
+// requestFlush asks for urgent view changes to be published without waiting for the next tick.
+func (t *leaderState) requestFlush() { notify.Signal(t.urgent) }
 
-func (e *Engine) setTerm(t *term) {
+func (e *Engine) setLeaderState(t *leaderState) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.term = t
+	e.state = t
 	e.changed.Notify()
 }
 
-func (e *Engine) currentTerm() *term {
+func (e *Engine) currentLeaderState() *leaderState {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.term
+	return e.state
 }
 
 // InstanceStatus describes an instance's health for operators.
 type InstanceStatus struct {
 	evaluate.InstanceStatus
-	// ChangedAt is the time of the last verdict or rule change, or zero.
+	// ChangedAt is when the verdict or its reason last changed, or zero.
 	ChangedAt time.Time
 	// SelfReports describes each reported dependency and its effect.
 	SelfReports []string
-	// Findings describes health signals that are enabled but not received, or vice versa.
-	Findings []string
-	// Declared lists the health signals that the service enables.
-	Declared eligibility.Profile
-	// PublishedWeight is the weight in the view in thousandths, or 0 if the instance is not listed.
+	// SignalWarnings describes health signals that are enabled but not received, or vice versa.
+	SignalWarnings []string
+	// EnabledSignals comes from the service's health contract.
+	EnabledSignals eligibility.Profile
+	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
 	PublishedWeight int
-	// Stats sums its recent requests.
-	Stats outcome.Stats
+	// RequestStats summarizes the instance's recent requests.
+	RequestStats outcome.Stats
 }
 
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
-// not the leader or is still rebuilding.
+// not the leader or is still loading its state.
 func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
-	t := e.currentTerm()
+	t := e.currentLeaderState()
 	if t == nil {
 		return nil, false
 	}
 	t.mu.Lock()
 	all, published := t.eval.Statuses(name), t.eval.View(name)
-	selfReports, findings, declared := t.describeSelfReports(name), t.profileFindings(name), t.settings.declared(name).Profile
+	selfReports, findings, declared := t.describeSelfReports(name), t.signalWarnings(name), t.settings.baseContract(name).Profile
 	for i := range all {
-		all[i].Explanation.Signals = t.describeProbes(all[i].ID, name, all[i].Explanation.Signals)
+		all[i].Explanation.Signals = t.appendProberInfo(all[i].ID, name, all[i].Explanation.Signals)
 	}
 	t.mu.Unlock()
 	out := make([]InstanceStatus, len(all))
 	for i, s := range all {
-		out[i] = InstanceStatus{InstanceStatus: s, ChangedAt: t.records.ChangedAt(name, s.ID), SelfReports: selfReports[s.ID], Findings: findings, Declared: declared}
-		out[i].Stats = t.ingest.RecentStats(s.Handle)
+		out[i] = InstanceStatus{InstanceStatus: s, ChangedAt: t.records.ChangedAt(name, s.ID), SelfReports: selfReports[s.ID], SignalWarnings: findings, EnabledSignals: declared}
+		out[i].RequestStats = t.ingest.RecentStats(s.Handle)
 		if published == nil {
 			continue
 		}
@@ -274,25 +270,25 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 			out[i].PublishedWeight = e.Weight
 		}
 	}
-	explainSkippedRamp(out, published)
+	explainSkippedSlowStart(out, published)
 	return out, true
 }
 
-// explainSkippedRamp annotates the instances whose published weight exceeds their slow start weight,
-// as happens when no instance has finished slow start.
-func explainSkippedRamp(all []InstanceStatus, published *view.Service) {
+// explainSkippedSlowStart adds a note to each instance that gets more traffic than slow start would
+// allow. This happens, for example, when all instances are new.
+func explainSkippedSlowStart(statuses []InstanceStatus, published *view.Service) {
 	if published == nil {
 		return
 	}
 	inRotation := map[string]int{} // by revision
-	for _, s := range all {
+	for _, s := range statuses {
 		if s.PublishedWeight > 0 {
 			inRotation[s.Revision]++
 		}
 	}
-	for i := range all {
-		s := &all[i]
-		if s.Explanation.Ramp == "" || s.PublishedWeight <= max(s.Weight*s.Ramp/view.FullWeight, 1) {
+	for i := range statuses {
+		s := &statuses[i]
+		if s.Explanation.SlowStart == "" || s.PublishedWeight <= max(s.Weight*s.Ramp/view.FullWeight, 1) {
 			continue
 		}
 		reason := fmt.Sprintf("all %d instances are new", inRotation[s.Revision])
@@ -302,19 +298,19 @@ func explainSkippedRamp(all []InstanceStatus, published *view.Service) {
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			reason = "too few instances in its zone are healthy"
 		}
-		s.Explanation.Next = fmt.Sprintf("ramping up: at full weight because %s (slow start would put it %s)", reason, s.Explanation.Ramp)
+		s.Explanation.Next = fmt.Sprintf("ramping up: at full weight because %s (slow start would put it %s)", reason, s.Explanation.SlowStart)
 	}
 }
 
 // View returns a service's published view, or nil.
 func (e *Engine) View(name string) (out *view.Service) {
-	e.withTerm(func(t *term) { out = t.eval.View(name) })
+	e.withLeaderState(func(t *leaderState) { out = t.eval.View(name) })
 	return out
 }
 
-// withTerm calls f with the leader's state locked. It returns false if this replica is not leading.
-func (e *Engine) withTerm(f func(*term)) bool {
-	t := e.currentTerm()
+// withLeaderState calls f with the leader's state locked. It returns false if this replica is not leading.
+func (e *Engine) withLeaderState(f func(*leaderState)) bool {
+	t := e.currentLeaderState()
 	if t == nil {
 		return false
 	}
@@ -326,10 +322,10 @@ func (e *Engine) withTerm(f func(*term)) bool {
 
 // Kinds of the documents that discovery keeps in the store.
 const (
-	KindContract = "contract" // health contract, keyed by service
-	KindPolicy   = "policy"   // policy, keyed by service
-	KindGuard    = "guard"    // ejections that need an operator's approval, keyed by service
-	KindHandles  = "handles"  // the range of numeric instance IDs reserved so far
+	KindContract      = "contract" // health contract, keyed by service
+	KindPolicy        = "policy"   // policy, keyed by service
+	KindGuard         = "guard"    // ejections that need an operator's approval, keyed by service
+	KindIDReservation = "handles"  // the range of numeric instance IDs reserved so far
 )
 
 // Readiness describes whether an instance may receive traffic under its health contract.
@@ -345,7 +341,7 @@ type Readiness struct {
 // Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
 // stops arriving.
 func (e *Engine) Readiness(service, instance string) Readiness {
-	t := e.currentTerm()
+	t := e.currentLeaderState()
 	if t == nil {
 		return Readiness{HealthUnknown: true, Reason: "discovery is still starting"}
 	}

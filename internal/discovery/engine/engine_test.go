@@ -55,7 +55,7 @@ func TestHistory_RecordsTransitionsWithEvidence(t *testing.T) {
 		var got []string
 		for _, x := range r.history() {
 			got = append(got, x.From.String()+" "+x.To.String()+" "+x.Rule.String())
-			if x.Late || x.Reason == "" || len(x.Classes) != 3 || x.Next == "" || x.State.EvaluatedAt != x.Tick || x.Row.ID != "i1" || x.At.IsZero() {
+			if x.StoredLate || x.Reason == "" || len(x.EvidenceSummary) != 3 || x.Next == "" || x.State.EvaluatedAt != x.Tick || x.Registration.ID != "i1" || x.At.IsZero() {
 				t.Errorf("incomplete or late record: %+v", x)
 			}
 		}
@@ -71,7 +71,7 @@ func (l *runningEngine) comparableStatuses() (out []InstanceStatus) {
 	all, _ := l.InstanceStatuses("s")
 	for _, s := range all {
 		s.Instance = registry.Instance{ID: s.ID, Handle: s.Handle, EverReady: s.EverReady}
-		s.Findings = nil
+		s.SignalWarnings = nil
 		out = append(out, s)
 	}
 	return out
@@ -173,7 +173,7 @@ func TestEvidence_ArchivedEvery30Seconds(t *testing.T) {
 }
 
 func failWhenStaleContract() eligibility.Contract {
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	c.FailWhenStale = true
 	return c
 }
@@ -185,7 +185,7 @@ func (r *fixture) setContract(c eligibility.Contract) {
 		r.t.Fatal(err)
 	}
 	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "contract", Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: "contract", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -214,7 +214,7 @@ func TestContract_AppliesOnNextTick(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := eligibility.Default()
+		c := eligibility.DefaultContract()
 		c.Profile = eligibility.Profile{Outcomes: true}
 		r.setContract(c)
 		time.Sleep(2 * time.Second)
@@ -249,14 +249,14 @@ func TestPublish_SlowStoreDoesNotDelayView(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		h := r.history()
-		if len(h) != 2 || !h[1].Late || h[0].Late {
+		if len(h) != 2 || !h[1].StoredLate || h[0].StoredLate {
 			t.Errorf("history = %+v, want two records with only the second late", h)
 		}
 	})
 }
 
 func (l *runningEngine) firstTick() (n int64) {
-	l.inspect(func(t *term) { n = t.eval.Now() - int64(t.sealed) + 1 })
+	l.inspect(func(t *leaderState) { n = t.eval.Now() - int64(t.tickCount) + 1 })
 	return n
 }
 
@@ -267,13 +267,13 @@ func TestInstanceStatuses_IncludeStatsAndEvidence(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		timing := &outcome.Timing{BusyMicros: 500, Latency: outcome.Histogram{9*32 + 2}}
-		l.Reporter("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
+		l.NewClientReporter("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
 		time.Sleep(time.Second)
 		all, _ := l.InstanceStatuses("s")
 		if len(all) != 1 {
 			t.Fatalf("got %d instances, want 1", len(all))
 		}
-		if s := all[0].Stats; s.Requests != 10 || s.Errors != 1 || s.BusyMicros != 500 || !slices.Equal(s.Latency, timing.Latency) {
+		if s := all[0].RequestStats; s.Requests != 10 || s.Errors != 1 || s.BusyMicros != 500 || !slices.Equal(s.Latency, timing.Latency) {
 			t.Errorf("stats = %+v", s)
 		}
 		if s := all[0].Explanation.Summary; s.Requests != 10 || s.Errors != 100 || s.Reporters != 1 || s.OutcomeAge != 0 {

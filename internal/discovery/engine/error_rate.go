@@ -16,14 +16,14 @@ type errorRate struct {
 }
 
 const (
-	errorRateDecay       = 0.875 // per tick
-	errorRateMinRequests = 50    // decayed count needed to raise an alert
-	errorRateAlertTicks  = 10    // long enough for a single bad instance to be ejected first
+	errorRateDecay       = 0.875 // fraction of the request counts that remains after each tick
+	errorRateMinRequests = 50    // recent requests needed to raise an alert
+	errorRateAlertTicks  = 10    // delay before alerting; lets a single bad instance be ejected first
 )
 
 // checkErrorRates raises and resolves HighErrorRate alerts.
-func (t *term) checkErrorRates(tick evidence.Tick) {
-	for _, row := range tick.Rows {
+func (t *leaderState) checkErrorRates(tick evidence.Tick) {
+	for _, row := range tick.Instances {
 		if len(row.Outcomes) == 0 {
 			continue
 		}

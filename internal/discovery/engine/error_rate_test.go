@@ -17,7 +17,7 @@ func TestAlerts_HighErrorRate(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := l.Reporter("gateway/g")
+		c := l.NewClientReporter("gateway/g")
 		number := uint64(0)
 		seconds := func(n int, failing ...string) {
 			for range n {
@@ -83,7 +83,7 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := l.Reporter("gateway/g")
+		c := l.NewClientReporter("gateway/g")
 		for number := range uint64(20) {
 			c.Submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
 			time.Sleep(time.Second)
@@ -92,9 +92,9 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 		l.fake.mu.Lock()
 		l.fake.deleted = true
 		l.fake.mu.Unlock()
-		time.Sleep((inventory.LingerTicks + 2*sweepEvery) * time.Second)
+		time.Sleep((inventory.ExitedRetentionTicks + 2*cleanupInterval) * time.Second)
 		synctest.Wait()
-		l.inspect(func(x *term) {
+		l.inspect(func(x *leaderState) {
 			if len(x.services)+len(x.alerts.active) > 0 {
 				t.Errorf("services = %v, alerts = %v, want none", x.services, x.alerts.active)
 			}

@@ -79,7 +79,7 @@ func (r *fixture) startLeader() *runningEngine {
 	r.t.Helper()
 	r.epoch++
 	w := store.Write{Key: epochKey, Unconditional: true, Body: fmt.Appendf(nil, "%d", r.epoch)}
-	res, err := r.store.Apply(r.t.Context(), store.Apply{ID: fmt.Sprint("epoch ", r.epoch), Writes: []store.Write{w}})
+	res, err := r.store.Apply(r.t.Context(), store.Transaction{ID: fmt.Sprint("epoch ", r.epoch), Writes: []store.Write{w}})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -88,10 +88,10 @@ func (r *fixture) startLeader() *runningEngine {
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
 	hosts := host.Source{Hosts: r.source()}
 	sources := func(l Leader) []source.Source {
-		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.Sequence}}
+		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.LastChange}}
 	}
 	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Views: r.views, Acks: r.views, Now: r.now}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now}),
 		Source: leases,
 		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired}, cancel: end, done: make(chan struct{}),
 	}
@@ -110,8 +110,8 @@ func (r *fixture) source() host.Lister {
 }
 
 // inspect calls f with the current term locked.
-func (l *runningEngine) inspect(f func(t *term)) {
-	t := l.currentTerm()
+func (l *runningEngine) inspect(f func(t *leaderState)) {
+	t := l.currentLeaderState()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f(t)
@@ -169,7 +169,7 @@ func (l *fakeLeader) Commit(ctx context.Context, writes []store.Write) error {
 			return ctx.Err()
 		}
 	}
-	_, err := l.store.Apply(ctx, store.Apply{ID: id, Checks: []store.Check{{Key: epochKey, Version: l.version}}, Writes: writes})
+	_, err := l.store.Apply(ctx, store.Transaction{ID: id, Checks: []store.Check{{Key: epochKey, Version: l.version}}, Writes: writes})
 	if err != nil {
 		l.mu.Lock()
 		l.rejected++
@@ -189,7 +189,7 @@ func (l *fakeLeader) Routes() ([]routetable.Route, uint64) {
 
 func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }
 
-func (l *fakeLeader) Sequence(...string) uint64 {
+func (l *fakeLeader) LastChange(...string) uint64 {
 	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract})
 	if err != nil {
 		return 0
@@ -207,9 +207,9 @@ func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
 
 func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }
 
-func (l *fakeLeader) Excluded(string) bool { return l.retired }
+func (l *fakeLeader) IsHostExcluded(string) bool { return l.retired }
 
-func (l *fakeLeader) Evicted(string) bool {
+func (l *fakeLeader) HasInstancesOnExcludedHosts(string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.evicted

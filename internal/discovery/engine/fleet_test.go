@@ -82,7 +82,7 @@ func (f *simFleet) startProber(name, zone string) {
 			if cut {
 				return nil, errors.New("control plane unreachable")
 			}
-			s, err := current.Prober(name, zone)
+			s, err := current.ConnectProber(name, zone)
 			if err != nil {
 				return nil, err
 			}
@@ -141,7 +141,7 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 		var results []scheduler.ProbeResult
 		for _, l := range m.GetBatch().GetSamples() {
 			results = append(results, scheduler.ProbeResult{
-				Instance: l.GetInstance(), Result: eligibility.Result(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
+				Instance: l.GetInstance(), Result: eligibility.ProbeResult(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 				Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 			})
 		}
@@ -177,8 +177,8 @@ func (p *pipe) Recv() (*pb.ProbeResponse, error) {
 
 func (p *pipe) queueUpdate() {
 	n := p.s.NextUpdate()
-	if n.Assignment {
-		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
+	if n.TargetsChanged {
+		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.AssignmentVersion, Full: n.Full, Dropped: n.RemovedTargets}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
 				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,

@@ -19,73 +19,73 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GuardState describes, for operators, a zone (or several merged small zones) with too few healthy
-// instances, and any decision on ejecting the unhealthy ones.
-type GuardState struct {
-	assemble.TrippedGuard
-	Mode  assemble.GuardMode
-	Since time.Time // for display only
-	By    string    // the operator who decided
+// FractionGuardStatus describes a zone in which the fraction guard is active, because too few
+// instances are healthy.
+type FractionGuardStatus struct {
+	assemble.ActiveGuard
+	Mode      assemble.GuardMode // what the service's policy does with the unhealthy instances
+	Since     time.Time          // when the guard activated; for display only
+	DecidedBy string             // the operator who accepted or declined the ejections, if any
 }
 
-// GuardDecision accepts or declines ejections that await an operator's approval. An empty Group or
-// Zone matches all.
-type GuardDecision struct {
+// EjectionDecision is an operator's answer to ejections that the fraction guard holds for approval.
+// It applies to one request group and zone. An empty Group or Zone matches all.
+type EjectionDecision struct {
 	Group, Zone string
 	Decision    assemble.Decision
 	By          string // the operator's identity
 }
 
-// trip records that a zone has too few healthy instances. If ejections need an operator's approval,
-// it is stored, so that the retained instances and the decision survive a leader change.
-type trip struct {
-	Group    string            `json:"group"`
-	Zone     string            `json:"zone,omitempty"`
-	Since    time.Time         `json:"since"`
-	Retained []string          `json:"retained"` // IDs of the instances kept in rotation
-	Decision assemble.Decision `json:"decision,omitempty"`
-	By       string            `json:"by,omitempty"`
-	Covers   []string          `json:"covers,omitempty"` // IDs whose ejection was accepted; empty means all
-	pending  bool              // the decision is recorded but not applied yet
+// guardedZone records that the fraction guard is active for a request group in a zone. It is
+// persisted if ejections need an operator's approval, so that it survives a leader change.
+type guardedZone struct {
+	Group         string            `json:"group"`
+	Zone          string            `json:"zone,omitempty"`
+	Since         time.Time         `json:"since"`
+	KeptInstances []string          `json:"retained"` // IDs of the instances kept in rotation
+	Decision      assemble.Decision `json:"decision,omitempty"`
+	DecidedBy     string            `json:"by,omitempty"`     // the operator's identity
+	Approved      []string          `json:"covers,omitempty"` // IDs whose ejection was accepted; empty means all
+	pending       bool              // the decision is recorded but not applied yet
 }
 
-// storedTrips is the store document that lists a service's zones with too few healthy instances.
-type storedTrips struct {
-	Trips []trip `json:"trips"`
+// guardedZonesDocument is the stored list of zones in which a service's fraction guard is active.
+type guardedZonesDocument struct {
+	Zones []guardedZone `json:"trips"`
 }
 
-// guardTracker records when zones fell below their minimum fraction of healthy instances, and whether
-// operators approved ejecting the unhealthy ones.
-type guardTracker struct {
+// fractionGuardTracker records where and since when the fraction guard is active, and whether
+// operators approved the ejections that it holds back.
+type fractionGuardTracker struct {
 	eval     *evaluate.Evaluator
 	policy   func(service string) policy.Policy
 	records  *history.Writer
 	now      func() time.Time
 	log      *slog.Logger
-	services map[string]serviceTrips // only those with such a zone
+	services map[string]serviceGuards // only services with an active fraction guard
 }
 
-// serviceTrips tracks the zones in which one service has too few healthy instances.
-type serviceTrips struct {
-	trips  []trip
-	stored string // the document last queued for the store, or empty
+// serviceGuards lists the zones in which one service's fraction guard is active.
+type serviceGuards struct {
+	zones      []guardedZone
+	storedJSON string // the zones as last queued for the store, or empty
 }
 
-// states describes each zone in which the named service has too few healthy instances.
-func (gt *guardTracker) states(name string) (out []GuardState) {
-	mode := cmp.Or(gt.policy(name).Guard.Mode, assemble.ServeAll)
-	for _, g := range gt.eval.TrippedGuards(name) {
-		s := GuardState{TrippedGuard: g, Mode: mode}
-		for _, x := range gt.services[name].trips {
-			samePool := x.Group == g.Group && x.Zone == g.Zone
-			if samePool && x.pending {
+// statuses describes each zone in which the service's fraction guard is active.
+func (gt *fractionGuardTracker) statuses(service string) (out []FractionGuardStatus) {
+	mode := cmp.Or(gt.policy(service).Guard.Mode, assemble.ServeAll)
+	for _, g := range gt.eval.ActiveGuards(service) {
+		s := FractionGuardStatus{ActiveGuard: g, Mode: mode}
+		for _, x := range gt.services[service].zones {
+			sameZone := x.Group == g.Group && x.Zone == g.Zone
+			if sameZone && x.pending {
 				s.Decision = x.Decision
 			}
-			if samePool {
+			if sameZone {
 				s.Since = x.Since
 			}
-			if x.Group == g.Group && (samePool || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
-				s.By = x.By // the decision may have been inherited from another zone
+			if x.Group == g.Group && (sameZone || s.DecidedBy == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
+				s.DecidedBy = x.DecidedBy // the decision may have been inherited from another zone
 			}
 		}
 		out = append(out, s)
@@ -93,104 +93,105 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	return out
 }
 
-// update refreshes and returns a service's zones with too few healthy instances, dating new ones.
-func (gt *guardTracker) update(name string) []GuardState {
-	old := gt.services[name].trips
-	states := gt.states(name)
+// refresh records and returns the zones in which the service's fraction guard is now active.
+func (gt *fractionGuardTracker) refresh(service string) []FractionGuardStatus {
+	old := gt.services[service].zones
+	states := gt.statuses(service)
 	if len(old) == 0 && len(states) == 0 {
 		return nil
 	}
-	var trips []trip
+	var zones []guardedZone
 	for i, s := range states {
 		if s.Since.IsZero() {
 			states[i].Since = gt.now().UTC()
 		}
 		s = states[i]
-		pending := slices.ContainsFunc(old, func(x trip) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
-		trips = append(trips, trip{Group: s.Group, Zone: s.Zone, Since: s.Since, Retained: s.Retained, Decision: s.Decision, By: s.By, Covers: s.Covers, pending: pending})
+		pending := slices.ContainsFunc(old, func(x guardedZone) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
+		zones = append(zones, guardedZone{Group: s.Group, Zone: s.Zone, Since: s.Since, KeptInstances: s.KeptIDs, Decision: s.Decision, DecidedBy: s.DecidedBy, Approved: s.EjectableIDs, pending: pending})
 	}
-	gt.set(name, trips)
+	gt.setZones(service, zones)
 	return states
 }
 
-// set replaces the list of a service's zones that have too few healthy instances. It also stores the
-// list if ejections need an operator's approval.
-func (gt *guardTracker) set(name string, trips []trip) {
-	key := store.Key{Kind: KindGuard, Name: name}
+// setZones replaces the in-memory list of zones in which the service's fraction guard is active. If
+// ejections need an operator's approval, it also persists the list.
+func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
+	key := store.Key{Kind: KindGuard, Name: service}
 	stored := ""
-	if len(trips) > 0 && gt.policy(name).Guard.Mode == assemble.HoldForOperator {
-		stored = string(encode(storedTrips{trips}))
+	if len(zones) > 0 && gt.policy(service).Guard.Mode == assemble.HoldForOperator {
+		stored = string(mustMarshalJSON(guardedZonesDocument{zones}))
 	}
 	switch stored {
-	case gt.services[name].stored:
+	case gt.services[service].storedJSON:
 	case "":
-		gt.records.Post(deleteWrite(key))
+		gt.records.StageWrite(deleteWrite(key))
 	default:
-		gt.records.Post(store.Write{Key: key, Unconditional: true, Body: []byte(stored)})
+		gt.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: []byte(stored)})
 	}
-	if gt.services[name] = (serviceTrips{trips, stored}); len(trips) == 0 {
-		delete(gt.services, name)
+	if gt.services[service] = (serviceGuards{zones, stored}); len(zones) == 0 {
+		delete(gt.services, service)
 	}
 }
 
-// restore loads the stored zones with too few healthy instances, and operators' decisions on them.
-func (gt *guardTracker) restore(docs []store.Document) {
+// restore loads the active fraction guards and operators' decisions that an earlier leader stored.
+func (gt *fractionGuardTracker) restore(docs []store.Document) {
 	for _, d := range docs {
-		var x storedTrips
+		var x guardedZonesDocument
 		if err := json.Unmarshal(d.Body, &x); err != nil {
 			gt.log.Warn("skipping a corrupt fraction guard record; no instances are removed as a result", "record", d.Key, "error", err)
 			continue
 		}
-		gt.services[d.Name] = serviceTrips{x.Trips, string(d.Body)}
-		for _, p := range x.Trips {
-			gt.eval.Restore(d.Name, assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: p.Group, Zone: p.Zone}, Retained: p.Retained, Decision: p.Decision, Covers: p.Covers})
+		gt.services[d.Name] = serviceGuards{x.Zones, string(d.Body)}
+		for _, p := range x.Zones {
+			gt.eval.RestoreGuard(d.Name, assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: p.Group, Zone: p.Zone}, KeptIDs: p.KeptInstances, Decision: p.Decision, EjectableIDs: p.Approved})
 		}
 	}
 }
 
-// recordDecision queues an operator's decision on ejections, and its audit record, for writing to the
-// store. It returns the zones to which the decision applies.
-func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
-	if mode := gt.policy(name).Guard.Mode; mode != assemble.HoldForOperator {
-		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+name+" -f FILE", "no decision is needed: the fraction guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
+// recordDecision queues store writes for an operator's approval or refusal of pending ejections,
+// including an audit record. It returns the affected zones.
+func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecision) (decided []FractionGuardStatus, err error) {
+	if mode := gt.policy(service).Guard.Mode; mode != assemble.HoldForOperator {
+		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "no decision is needed: the fraction guard of service %s is in mode %s", service, cmp.Or(mode, assemble.ServeAll))
 	}
-	var trips []trip
+	var zones []guardedZone
 	var changes []history.FieldChange
-	for _, x := range gt.services[name].trips {
-		s := GuardState{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: x.Group, Zone: x.Zone}}}
-		if d.matches(s) {
+	for _, x := range gt.services[service].zones {
+		s := FractionGuardStatus{ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: x.Group, Zone: x.Zone}}}
+		if d.appliesToZone(s) {
 			changes = append(changes, history.FieldChange{Field: x.Group + "/" + x.Zone, Old: string(x.Decision), New: string(d.Decision)})
-			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
+			x.Decision, x.DecidedBy, x.Approved, x.pending = d.Decision, d.By, nil, true
 			decided = append(decided, s)
 		}
-		trips = append(trips, x)
+		zones = append(zones, x)
 	}
 	if len(decided) == 0 {
-		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list tripped guards", "service %s has no tripped fraction guard that matches the group and zone", name)
+		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+service+"` to list the zones with too few healthy instances", "no ejections of service %s await approval in the given request group and zone", service)
 	}
-	gt.set(name, trips)
-	change := history.PolicyChange{Service: name, At: gt.now().UTC(), By: d.By, Kind: "guard", Changes: changes}
-	gt.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: name + "." + ulid.Make().String()}, Unconditional: true, Body: encode(change)})
+	gt.setZones(service, zones)
+	change := history.PolicyChange{Service: service, At: gt.now().UTC(), By: d.By, Kind: "guard", Changes: changes}
+	gt.records.StageWrite(store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: service + "." + ulid.Make().String()}, Unconditional: true, Body: mustMarshalJSON(change)})
 	return decided, nil
 }
 
-// Guards describes each zone in which the named service has too few healthy instances.
-func (e *Engine) Guards(name string) (out []GuardState) {
-	e.withTerm(func(t *term) { out = t.guards.states(name) })
+// FractionGuards describes each zone in which the service's fraction guard is active.
+func (e *Engine) FractionGuards(service string) (out []FractionGuardStatus) {
+	e.withLeaderState(func(t *leaderState) { out = t.guards.statuses(service) })
 	return out
 }
 
 const decisionWriteTimeout = 5 * time.Second
 
-// DecideGuard stores and then applies an operator's decision on ejections that await approval. If the
-// write times out, it applies the decision anyway and returns an error.
-func (e *Engine) DecideGuard(ctx context.Context, name string, d GuardDecision) ([]GuardState, error) {
-	t := e.currentTerm()
+// DecideEjections accepts or declines the ejections that the fraction guard holds for approval, and
+// returns the affected zones. If storing the decision times out, it still takes effect, with an
+// error.
+func (e *Engine) DecideEjections(ctx context.Context, service string, d EjectionDecision) ([]FractionGuardStatus, error) {
+	t := e.currentLeaderState()
 	if t == nil {
 		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot apply the decision: discovery is still starting")
 	}
 	t.mu.Lock()
-	decided, err := t.guards.recordDecision(name, d)
+	decided, err := t.guards.recordDecision(service, d)
 	t.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -201,21 +202,21 @@ func (e *Engine) DecideGuard(ctx context.Context, name string, d GuardDecision) 
 		select {
 		case <-written:
 		case <-ctx.Done():
-			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead health history "+name+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", name)
+			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead health history "+service+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", service)
 		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range decided {
-		t.eval.Decide(name, s.Group, s.Zone, d.Decision)
+		t.eval.DecideEjections(service, s.Group, s.Zone, d.Decision)
 	}
-	for i := range t.guards.services[name].trips {
-		t.guards.services[name].trips[i].pending = false
+	for i := range t.guards.services[service].zones {
+		t.guards.services[service].zones[i].pending = false
 	}
 	t.requestFlush()
-	return slices.DeleteFunc(t.guards.states(name), func(s GuardState) bool { return !d.matches(s) }), err
+	return slices.DeleteFunc(t.guards.statuses(service), func(s FractionGuardStatus) bool { return !d.appliesToZone(s) }), err
 }
 
-func (d GuardDecision) matches(s GuardState) bool {
+func (d EjectionDecision) appliesToZone(s FractionGuardStatus) bool {
 	return (d.Group == "" || d.Group == s.Group) && (d.Zone == "" || d.Zone == s.Zone)
 }

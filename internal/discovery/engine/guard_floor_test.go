@@ -36,7 +36,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 		decision     assemble.Decision
 		failed, want int
 	}{
-		"honor":         {assemble.Honor, 0.5, assemble.Undecided, 6, 0},
+		"honor":         {assemble.HonorVerdicts, 0.5, assemble.Undecided, 6, 0},
 		"serve all":     {assemble.ServeAll, 0.5, assemble.Undecided, 6, 6},
 		"low fraction":  {assemble.ServeAll, 0.2, assemble.Undecided, 4, 2},
 		"hold declined": {assemble.HoldForOperator, 0.5, assemble.Declined, 5, 6},
@@ -48,7 +48,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 				l := r.startLeader()
 				defer l.stop()
 				declared := policy.DefaultPolicy()
-				declared.Guard = policy.Guard{Mode: tc.mode, Fraction: tc.fraction}
+				declared.Guard = policy.FractionGuard{Mode: tc.mode, Fraction: tc.fraction}
 				r.setPolicy(declared)
 				time.Sleep(3 * time.Second)
 				client := syncClient(r.t, l, "s", nil)
@@ -57,7 +57,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 				}
 				time.Sleep(3 * time.Second)
 				if tc.decision != assemble.Undecided {
-					if _, err := l.DecideGuard(r.t.Context(), "s", GuardDecision{Decision: tc.decision}); err != nil {
+					if _, err := l.DecideEjections(r.t.Context(), "s", EjectionDecision{Decision: tc.decision}); err != nil {
 						r.t.Fatal(err)
 					}
 					time.Sleep(3 * time.Second)

@@ -25,8 +25,8 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 		r.hosts.run(4)
 		first := r.startLeader()
 		time.Sleep(3 * time.Second)
-		if _, err := first.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
-			t.Errorf("DecideGuard without a trip = %v, want NotFound", err)
+		if _, err := first.DecideEjections(context.Background(), "s", EjectionDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
+			t.Errorf("DecideEjections without a trip = %v, want NotFound", err)
 		}
 		r.hosts.set("i1", fleet.InstanceStarting)
 		time.Sleep(3 * time.Second)
@@ -49,11 +49,11 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 		if in(second) != 3 {
 			t.Errorf("%d in rotation after failover, want 3", in(second))
 		}
-		got, err := second.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted, By: "ann"})
-		if err != nil || len(got) != 1 || got[0].Decision != assemble.Accepted || got[0].By != "ann" {
-			t.Fatalf("DecideGuard = %+v, %v, want accepted by ann", got, err)
+		got, err := second.DecideEjections(context.Background(), "s", EjectionDecision{Decision: assemble.Accepted, By: "ann"})
+		if err != nil || len(got) != 1 || got[0].Decision != assemble.Accepted || got[0].DecidedBy != "ann" {
+			t.Fatalf("DecideEjections = %+v, %v, want accepted by ann", got, err)
 		}
-		time.Sleep(urgentWindow)
+		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
 		if in(second) != 1 {
 			t.Errorf("%d in rotation after accepting, want 1", in(second))
@@ -63,8 +63,8 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 		defer third.stop()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if in(third) != 1 || third.Guards("s")[0].By != "ann" {
-			t.Errorf("%d in rotation after the second failover, want 1; guards = %+v", in(third), third.Guards("s"))
+		if in(third) != 1 || third.FractionGuards("s")[0].DecidedBy != "ann" {
+			t.Errorf("%d in rotation after the second failover, want 1; guards = %+v", in(third), third.FractionGuards("s"))
 		}
 		for _, id := range []string{"i1", "i2", "i3"} {
 			r.hosts.set(id, fleet.InstanceLive)
@@ -90,7 +90,7 @@ func TestDecideGuard_IsRecordedInHistory(t *testing.T) {
 		r.hosts.set("i1", fleet.InstanceStarting)
 		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(3 * time.Second)
-		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
+		if _, err := l.DecideEjections(context.Background(), "s", EjectionDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicyChange})
@@ -110,8 +110,8 @@ func TestDecideGuard_RequiresHoldMode(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
-			t.Errorf("DecideGuard = %v, want an Invalid error that names the mode", err)
+		if _, err := l.DecideEjections(context.Background(), "s", EjectionDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
+			t.Errorf("DecideEjections = %v, want an Invalid error that names the mode", err)
 		}
 	})
 }

@@ -20,7 +20,7 @@ type fakeProber struct {
 
 func (r *fixture) newProber(l *runningEngine, name string) *fakeProber {
 	r.t.Helper()
-	s, err := l.Prober(name, "z")
+	s, err := l.ConnectProber(name, "z")
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func (r *fixture) newProber(l *runningEngine, name string) *fakeProber {
 }
 
 // reportAll submits the same result for every target that is not in except.
-func (w *fakeProber) reportAll(all eligibility.Result, except map[string]eligibility.Result) {
+func (w *fakeProber) reportAll(all eligibility.ProbeResult, except map[string]eligibility.ProbeResult) {
 	for _, x := range w.s.NextUpdate().Targets {
 		w.targets[x.ID] = x.Handle
 	}
@@ -72,10 +72,10 @@ func TestHardFailure_TwoProbersEjectUrgently(t *testing.T) {
 			t.Fatal("instance ejected after only one of two probers was refused")
 		}
 		two.reportRefused("i1")
-		time.Sleep(urgentWindow)
+		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() {
-			t.Errorf("still in rotation %s after the second refusal: %+v", urgentWindow, e)
+			t.Errorf("still in rotation %s after the second refusal: %+v", urgentPublishInterval, e)
 		}
 		f.mu.Lock()
 		lines := len(f.lines)
@@ -98,11 +98,11 @@ func TestHardFailure_TwoCallersEjectUrgently(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
-		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
+		a, b := l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
 		a.Submit(1, seen)
 		b.Submit(1, seen)
-		time.Sleep(urgentWindow)
+		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() {
 			t.Errorf("endpoint %+v is still in rotation: %s", e, l.verdicts())
@@ -116,9 +116,9 @@ func TestHardFailure_MidTickVerdictSurvivesFailover(t *testing.T) {
 		first := r.startLeader()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
-		first.Reporter("gateway/a").Submit(1, seen)
-		first.Reporter("gateway/b").Submit(1, seen)
-		time.Sleep(urgentWindow)
+		first.NewClientReporter("gateway/a").Submit(1, seen)
+		first.NewClientReporter("gateway/b").Submit(1, seen)
+		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
 		before := first.verdicts()
 		first.stop() // before the tick is sealed
@@ -143,7 +143,7 @@ func TestHardFailure_BusyPortEjectedOnceSuccessesStop(t *testing.T) {
 			l := r.startLeader()
 			defer l.stop()
 			time.Sleep(2 * time.Second)
-			gateways, number := []*Reporter{l.Reporter("gateway/a"), l.Reporter("gateway/b")}, uint64(0)
+			gateways, number := []*ClientReporter{l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")}, uint64(0)
 			second := func(i1 ...outcome.Observation) {
 				number++
 				for _, g := range gateways {

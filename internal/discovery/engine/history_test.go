@@ -33,7 +33,7 @@ func (r *fixture) replaceInstance(n int) {
 // fullHistory returns the stored and archived transitions without duplicates.
 func (r *fixture) fullHistory() []history.Record {
 	r.t.Helper()
-	all, err := history.NewArchive(r.bucket).Transitions(context.Background(), "s", r.history(), always)
+	all, err := history.NewArchive(r.bucket).AppendTransitions(context.Background(), "s", r.history(), always)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -49,16 +49,16 @@ func TestHistory_TrimmedOnlyAfterArchiving(t *testing.T) {
 		r.bucket.setBroken(true)
 		r.replaceInstance(history.MaxStoredTransitions/2 + 30)
 		retained := len(r.history())
-		if retained < history.MaxStoredTransitions+history.SlackTransitions {
+		if retained < history.MaxStoredTransitions+history.MaxExcessTransitions {
 			t.Fatalf("history was trimmed to %d transitions while the bucket was unavailable", retained)
 		}
-		if got := l.currentTerm().records.Stored(); got != retained {
+		if got := l.currentLeaderState().records.StoredCount(); got != retained {
 			t.Errorf("Stored = %d, want %d", got, retained)
 		}
 		r.bucket.setBroken(false)
 		r.replaceInstance(10)
 		h := r.history()
-		if len(h) > history.MaxStoredTransitions+history.SlackTransitions || len(h) < history.MaxStoredTransitions {
+		if len(h) > history.MaxStoredTransitions+history.MaxExcessTransitions || len(h) < history.MaxStoredTransitions {
 			t.Errorf("%d stored transitions after archiving, want about MaxStoredTransitions", len(h))
 		}
 		if h[0].Instance != "i1" {
@@ -89,7 +89,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 		all := r.history()
 		var docs []history.ArchivedDocument
 		for _, x := range all {
-			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: encode(x)})
+			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: mustMarshalJSON(x)})
 		}
 		for range 2 { // archiving must be idempotent
 			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now()); err != nil {
@@ -107,7 +107,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 
 func TestHistory_OutlivesService(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.setContract(eligibility.Default())
+		r.setContract(eligibility.DefaultContract())
 		r.hosts.run(2)
 		l := r.startLeader()
 		defer l.stop()
@@ -120,7 +120,7 @@ func TestHistory_OutlivesService(t *testing.T) {
 		l.fake.mu.Lock()
 		l.fake.deleted = true
 		l.fake.mu.Unlock()
-		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
+		time.Sleep(3 * history.IntervalsPerCleanup * history.ArchiveInterval)
 		synctest.Wait()
 		if n := len(r.history()); n != 0 {
 			t.Errorf("%d transitions are left in the store", n)
@@ -150,7 +150,7 @@ func (r *fixture) putPolicyChange(p history.PolicyChange) {
 		r.t.Fatal(err)
 	}
 	w := store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: "s.1"}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "policy", Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: "policy", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -215,7 +215,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 
 func TestFailover_FirstViewOmitsTerminatingInstance(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		c := eligibility.Default()
+		c := eligibility.DefaultContract()
 		c.Profile = eligibility.Profile{Outcomes: true} // without self-reports, the verdict does not show draining
 		r.setContract(c)
 		r.hosts.run(2)
@@ -245,7 +245,7 @@ func (r *fixture) deleteAll(kinds ...string) {
 			r.t.Fatal(err)
 		}
 		for i, d := range docs {
-			if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint(kind, i), Writes: []store.Write{deleteWrite(d.Key)}}); err != nil {
+			if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint(kind, i), Writes: []store.Write{deleteWrite(d.Key)}}); err != nil {
 				r.t.Fatal(err)
 			}
 		}
@@ -259,7 +259,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		var top uint32
-		first.inspect(func(x *term) { top = x.reg.Next() })
+		first.inspect(func(x *leaderState) { top = x.reg.NextHandle() })
 		first.stop()
 		r.deleteAll(history.KindTransition, history.KindInstance)
 		r.bucket.mu.Lock()
@@ -270,7 +270,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		r.hosts.edit(func() { r.hosts.all[2].ID = "new" })
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		second.inspect(func(x *term) {
+		second.inspect(func(x *leaderState) {
 			for _, row := range x.reg.ByService("s") {
 				if row.Handle < top {
 					t.Errorf("%s reuses handle %d", row.ID, row.Handle)
@@ -282,7 +282,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 
 func TestTick_NotDelayedByHungArchival(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.setContract(eligibility.Default())
+		r.setContract(eligibility.DefaultContract())
 		r.hosts.run(2)
 		l := r.startLeader()
 		defer l.stop()
@@ -295,13 +295,13 @@ func TestTick_NotDelayedByHungArchival(t *testing.T) {
 		r.bucket.hangs.Store(true)
 		sealed := func() (n uint64) {
 			synctest.Wait()
-			l.inspect(func(x *term) { n = x.sealed })
+			l.inspect(func(x *leaderState) { n = x.tickCount })
 			return n
 		}
 		before := sealed()
-		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
-		if n := sealed() - before; n != 3*history.CollectEvery*uint64(history.ArchiveInterval/time.Second) {
-			t.Errorf("%d ticks in %s, want one per second", n, 3*history.CollectEvery*history.ArchiveInterval)
+		time.Sleep(3 * history.IntervalsPerCleanup * history.ArchiveInterval)
+		if n := sealed() - before; n != 3*history.IntervalsPerCleanup*uint64(history.ArchiveInterval/time.Second) {
+			t.Errorf("%d ticks in %s, want one per second", n, 3*history.IntervalsPerCleanup*history.ArchiveInterval)
 		}
 	})
 }
@@ -313,22 +313,22 @@ func TestHandles_ReservedAhead(t *testing.T) {
 		defer l.stop()
 		time.Sleep(time.Second)
 		synctest.Wait()
-		l.inspect(func(x *term) { // simulate heavy churn
-			x.reg.Put(registry.Instance{ID: "far", Service: "s", Handle: handleBlock/2 + 100, Source: registry.Host})
+		l.inspect(func(x *leaderState) { // simulate heavy churn
+			x.reg.Put(registry.Instance{ID: "far", Service: "s", Handle: idBlockSize/2 + 100, Source: registry.Host})
 			x.reg.Remove("far")
 		})
-		time.Sleep((sweepEvery + 2) * time.Second)
+		time.Sleep((cleanupInterval + 2) * time.Second)
 		synctest.Wait()
-		d, err := r.store.Get(context.Background(), handlesKey)
+		d, err := r.store.Get(context.Background(), idReservationKey)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var h handleReservation
+		var h idReservation
 		if err := json.Unmarshal(d.Body, &h); err != nil {
 			t.Fatal(err)
 		}
-		l.inspect(func(x *term) {
-			if next := x.reg.Next(); h.Next < next+handleBlock/2 {
+		l.inspect(func(x *leaderState) {
+			if next := x.reg.NextHandle(); h.Next < next+idBlockSize/2 {
 				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.Next)
 			}
 		})

@@ -33,7 +33,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 						c.connect(fmt.Sprint("p", step))
 					}
 					if step == 25 {
-						contract := eligibility.Default()
+						contract := eligibility.DefaultContract()
 						contract.ProbeInterval = 3
 						contract.Dependencies = []eligibility.Dependency{{Name: "db"}}
 						r.setContract(contract)
@@ -43,13 +43,13 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 					c.checkAssignment()
 					c.checkHostCache()
 				}
-				c.run(inventory.WithdrawTicks + source.ConfirmTicks)
+				c.run(inventory.PlannedStopTicks + source.ConfirmTicks)
 				c.checkAssignment()
 				c.checkHostCache()
 				got := c.rows()
 				c.leader.stop()
 				c.leader = r.startLeader()
-				c.run(inventory.LingerTicks + 2)
+				c.run(inventory.ExitedRetentionTicks + 2)
 				if d := cmp.Diff(c.rows(), got); d != "" {
 					r.t.Errorf("registry (-rebuilt +incremental):\n%s", d)
 				}
@@ -113,7 +113,7 @@ func (c *churn) add(h *fleet.HostState, n int) {
 }
 
 func (c *churn) connect(name string) {
-	s, err := c.leader.Prober(name, "z0")
+	s, err := c.leader.ConnectProber(name, "z0")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -163,7 +163,7 @@ func (c *churn) run(ticks int) {
 			for _, x := range update.Targets {
 				received[x.Handle] = x
 			}
-			for _, handle := range update.Dropped {
+			for _, handle := range update.RemovedTargets {
 				delete(received, handle)
 			}
 		}
@@ -171,13 +171,13 @@ func (c *churn) run(ticks int) {
 }
 
 func (c *churn) rows() (rows []registry.Instance) {
-	c.leader.inspect(func(t *term) { rows = t.reg.ByService("s") })
+	c.leader.inspect(func(t *leaderState) { rows = t.reg.ByService("s") })
 	return slices.DeleteFunc(rows, func(x registry.Instance) bool { return x.Gone })
 }
 
 func (c *churn) checkHostCache() {
-	c.leader.inspect(func(t *term) {
-		if err := t.inventory.Verify(); err != nil {
+	c.leader.inspect(func(t *leaderState) {
+		if err := t.inventory.VerifyCache(); err != nil {
 			c.t.Fatal(err)
 		}
 	})
@@ -190,13 +190,13 @@ func (c *churn) checkAssignment() {
 	for _, x := range rows {
 		targets = append(targets, scheduler.Node{ID: x.ID, Zone: x.Zone})
 	}
-	c.leader.inspect(func(t *term) {
+	c.leader.inspect(func(t *leaderState) {
 		for s := range c.probers {
 			probers = append(probers, scheduler.Node{ID: c.names[s], Zone: "z0"})
 		}
 		picks := scheduler.Assign(probers, targets, scheduler.MaxTargets)
-		if _, n := t.probes.Probers(); n != len(targets)-len(picks) || t.probes.Probed() != len(picks) {
-			c.t.Fatalf("assigned %d with %d left over, want %v", t.probes.Probed(), n, picks)
+		if _, n := t.probes.Probers(); n != len(targets)-len(picks) || t.probes.NumProbed() != len(picks) {
+			c.t.Fatalf("assigned %d with %d left over, want %v", t.probes.NumProbed(), n, picks)
 		}
 		for s, received := range c.probers {
 			var stored scheduler.ProberRecord

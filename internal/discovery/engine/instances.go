@@ -9,29 +9,29 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// newInventory returns an inventory of the instances that the sources report. handles maps instance
-// IDs to the numeric IDs that earlier leaders assigned.
-func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
+// newInventory returns an inventory of the instances that the sources report. numericIDs holds the
+// numbers that earlier leaders assigned, by instance ID.
+func (t *leaderState) newInventory(sources []source.Source, numericIDs map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
-		Deployments: t.leader, Log: t.log, Contract: t.settings.effective, Wake: t.requestFlush,
+		Deployments: t.leader, Log: t.log, Contract: t.settings.effectiveContract, Wake: t.requestFlush,
 		Route:    func(name string) routetable.Route { return t.services.get(name).route },
-		Persist:  t.records.Persist,
-		OnChange: t.updateInstance, OnRemove: t.removeInstance, OnUnready: t.detection.recordFailure,
-	}, handles)
+		Persist:  t.records.CreateInstance,
+		OnChange: t.updateInstance, OnRemove: t.removeInstance, OnUnready: t.latency.recordFailure,
+	}, numericIDs)
 }
 
 // updateInstance passes a new or changed instance on to health evaluation, probing and storage.
-func (t *term) updateInstance(x registry.Instance) {
+func (t *leaderState) updateInstance(x registry.Instance) {
 	if t.services[x.Service] == nil {
 		t.applySettings(x.Service)
 	}
 	t.eval.SetInstance(x, nil)
 	t.trackInstance(x)
-	t.records.Stage(x)
+	t.records.StageInstance(x)
 }
 
-func (t *term) removeInstance(x registry.Instance) {
+func (t *leaderState) removeInstance(x registry.Instance) {
 	t.records.StageDelete(x.ID)
 	t.eval.RemoveInstance(x.Handle)
 	t.ingest.RemoveInstance(x.Handle)
@@ -39,14 +39,14 @@ func (t *term) removeInstance(x registry.Instance) {
 }
 
 // evaluateExited ejects instances that exited since the last tick and returns the records to store.
-func (t *term) evaluateExited() (out []history.Record) {
+func (t *leaderState) evaluateExited() (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
-	for _, row := range t.inventory.Exited() {
+	for _, row := range t.inventory.NewlyExited() {
 		if x, evaluated := t.eval.ApplyExit(row); evaluated {
 			row, _ = t.reg.Put(row)
 			t.trackInstance(row)
-			t.records.Stage(row)
-			out = append(out, t.record(x, at)...)
+			t.records.StageInstance(row)
+			out = append(out, t.applyTransition(x, at)...)
 		}
 	}
 	return out
@@ -54,12 +54,13 @@ func (t *term) evaluateExited() (out []history.Record) {
 
 // DiffSources compares the registered instances with those that hosts and other sources report. It
 // returns false if this replica is not the leader.
-func (e *Engine) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
-	return e.compareSources(false)
+func (e *Engine) DiffSources() ([]inventory.ScopeStatus, []inventory.Difference, bool) {
+	return e.diffSources(false)
 }
 
-func (e *Engine) compareSources(useCache bool) ([]inventory.SourceState, []inventory.Difference, bool) {
-	t := e.currentTerm()
+// diffSources implements [Engine.DiffSources]. useCache skips instance lists already known to match.
+func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inventory.Difference, leading bool) {
+	t := e.currentLeaderState()
 	if t == nil {
 		return nil, nil, false
 	}
@@ -71,15 +72,16 @@ func (e *Engine) compareSources(useCache bool) ([]inventory.SourceState, []inven
 }
 
 // trackInstance schedules probes for an instance and starts to accept health reports about it.
-func (t *term) trackInstance(x registry.Instance) {
-	t.probes.Track(x, t.settings.effective(x.Service))
-	t.registerWithIngest(x)
+func (t *leaderState) trackInstance(x registry.Instance) {
+	t.probes.Track(x, t.settings.effectiveContract(x.Service))
+	t.acceptEvidenceFor(x)
 }
 
-func (t *term) registerWithIngest(x registry.Instance) {
-	c := t.settings.effective(x.Service)
+// acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
+func (t *leaderState) acceptEvidenceFor(x registry.Instance) {
+	c := t.settings.effectiveContract(x.Service)
 	in := evidence.Instance{Handle: x.Handle, ID: x.ID, Service: x.Service, Profile: c.Profile}
 	target := t.probes.Target(x.ID)
-	in.Probers, in.PreviousProbers = target.Probers, target.Previous
+	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
 	t.ingest.SetInstance(in)
 }

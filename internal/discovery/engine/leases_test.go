@@ -182,7 +182,7 @@ func TestLease_OnlyRegistrantCanModify(t *testing.T) {
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("Deregister by another identity = %v, want Forbidden", err)
 		}
-		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
+		if n := l.currentLeaderState().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
 			t.Errorf("%d identity mismatches, want 2", n)
 		}
 		if err := l.Renew(ann, ids[0], fleet.SelfReport{Unready: true}); err != nil {
@@ -235,7 +235,7 @@ func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
 	}
 	r.applied++
 	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("static", r.applied), Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("static", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -255,7 +255,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 				t.Errorf("endpoint = %+v, want eligible with HealthUnknown", e)
 			}
 		}
-		callers := []*Reporter{l.Reporter("gateway/1"), l.Reporter("gateway/2")}
+		callers := []*ClientReporter{l.NewClientReporter("gateway/1"), l.NewClientReporter("gateway/2")}
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
 			for _, c := range callers {
@@ -308,7 +308,7 @@ func TestLease_RenewalRestoresPreviousVerdict(t *testing.T) {
 		if got := l.verdictsOf("m"); got != "ineligible self-reported-unready, eligible serving, eligible serving" {
 			t.Errorf("unexpected verdicts: %s", got)
 		}
-		renew(ids, eligibility.Default().RecoveryPeriod)
+		renew(ids, eligibility.DefaultContract().RecoveryPeriod)
 		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, eligible serving" {
 			t.Errorf("unexpected verdicts: %s", got)
 		}

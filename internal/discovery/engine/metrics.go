@@ -10,18 +10,18 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Values of the class label of the wire_bytes_total metric, besides scheduler.WireClass.
+// Kinds of network traffic, used as label values of the wire_bytes_total metric.
 const (
-	outcomeBytes = "outcomes" // outcome reports
-	callBytes    = "calls"    // the reported requests
+	outcomeTraffic = "outcomes" // clients' reports of request outcomes
+	requestTraffic = "calls"    // the requests themselves
 )
 
 const metricPrefix = "fairlead_discovery_"
 
-// scrapeTerm returns a metrics callback that calls scrape only while this replica is the leader.
-func scrapeTerm(e *Engine, scrape func(*term, telemetry.Samples)) func(telemetry.Samples) {
+// scrapeIfLeader returns a metrics callback that calls scrape only while this replica is the leader.
+func scrapeIfLeader(e *Engine, scrape func(*leaderState, telemetry.Samples)) func(telemetry.Samples) {
 	return func(out telemetry.Samples) {
-		if t := e.currentTerm(); t != nil {
+		if t := e.currentLeaderState(); t != nil {
 			scrape(t, out)
 		}
 	}
@@ -42,29 +42,29 @@ func newCollector(e *Engine) prometheus.Collector {
 	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
 	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent endpoint update that is waiting to be published.")
 	lostDesc := c.Desc("lost_transitions_total", "Instance health changes dropped because the store was unavailable.")
-	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
+	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		t.mu.Lock()
 		for name := range t.services {
-			counts := t.eval.Counts(name)
+			counts := t.eval.VerdictCounts(name)
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 				out.Gauge(instancesDesc, float64(counts[v]), name, string(v))
 			}
 			for rule, n := range t.eval.BlockedEjections(name) {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
 			}
-			mismatches, _ := t.profileMismatches(name)
+			mismatches, _ := t.signalMismatches(name)
 			for _, m := range mismatches {
-				out.Gauge(mismatchesDesc, 1, name, m.Class)
+				out.Gauge(mismatchesDesc, 1, name, m.Signal)
 			}
 		}
-		sealed, shedding, oldest := t.sealed, t.publisher.pacer.Episodes(), t.publisher.pending.Oldest(time.Since(t.publisher.startedAt))
+		sealed, shedding, oldest := t.tickCount, t.publisher.pacer.OverloadCount(), t.publisher.pending.OldestAge(time.Since(t.publisher.startedAt))
 		t.mu.Unlock()
 		for reason, n := range t.ingest.Discarded() {
 			out.Counter(discardedDesc, n, string(reason))
 		}
 		late, lost := t.records.Counts()
 		out.Counter(sealedDesc, sealed)
-		out.Counter(droppedDesc, t.archiver.Evidence.Dropped())
+		out.Counter(droppedDesc, t.archiver.Evidence.DroppedTicks())
 		out.Counter(lateDesc, late)
 		out.Counter(lostDesc, lost)
 		out.Counter(shedsDesc, shedding)
@@ -81,9 +81,9 @@ func newProberCollector(e *Engine) prometheus.Collector {
 	targetsDesc := c.Desc("probe_targets", "Instances assigned to a prober.")
 	unassignedDesc := c.Desc("unprobed_instances", "Instances not probed because all probers are at capacity.")
 	wireDesc := c.Desc("wire_bytes_total", "Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.", "class")
-	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
-		bytes := t.ingest.Bytes()
-		for _, class := range []string{scheduler.WireClass, outcomeBytes, callBytes} {
+	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
+		bytes := t.ingest.ReceivedBytes()
+		for _, class := range []string{scheduler.BytesMetricLabel, outcomeTraffic, requestTraffic} {
 			out.Counter(wireDesc, bytes[class], class)
 		}
 		t.mu.Lock()
@@ -104,7 +104,7 @@ func newProberCollector(e *Engine) prometheus.Collector {
 		for k, n := range count {
 			out.Gauge(probersDesc, float64(n), k.zone, k.state)
 		}
-		out.Gauge(targetsDesc, float64(t.probes.Probed()))
+		out.Gauge(targetsDesc, float64(t.probes.NumProbed()))
 		out.Gauge(unassignedDesc, float64(unassigned))
 	})
 	return c
@@ -122,24 +122,24 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	pendingTicksDesc := c.Desc("unarchived_ticks", "Seconds of health data not written to the storage bucket yet.")
 	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
-	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
-		sources, differences, _ := e.compareSources(true)
+	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
+		sources, differences, _ := e.diffSources(true)
 		type scope struct{ source, name string }
 		count := map[scope]int{}
 		for _, d := range differences {
-			count[scope{string(d.Source), d.Name}]++
+			count[scope{string(d.Source), d.Scope}]++
 		}
 		for _, s := range sources {
 			if s.Reported {
-				out.Gauge(lagDesc, s.Lag.Seconds(), string(s.Source), s.Name)
+				out.Gauge(lagDesc, s.Lag.Seconds(), string(s.Source), s.Scope)
 			}
-			out.Gauge(differencesDesc, float64(count[scope{string(s.Source), s.Name}]), string(s.Source), s.Name)
+			out.Gauge(differencesDesc, float64(count[scope{string(s.Source), s.Scope}]), string(s.Source), s.Scope)
 		}
-		out.Gauge(unarchivedDesc, float64(t.records.Stored()))
-		out.Gauge(pendingTicksDesc, float64(t.archiver.Evidence.Pending()))
+		out.Gauge(unarchivedDesc, float64(t.records.StoredCount()))
+		out.Gauge(pendingTicksDesc, float64(t.archiver.Evidence.PendingTicks()))
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		outage, _ := t.archiver.Outage()
+		outage, _ := t.archiver.BucketOutage()
 		out.Gauge(unavailableDesc, outage.Seconds())
 		for name := range t.services {
 			changes, quarantined := t.eval.Flapping(name)
@@ -149,7 +149,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
 		}
-		out.Counter(unconfirmedDesc, t.inventory.UnconfirmedTotal())
+		out.Counter(unconfirmedDesc, t.inventory.DeferredRemovals())
 	})
 	return c
 }

@@ -10,74 +10,74 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
-// badSampleDivisor sets when the detection latency metric considers an instance to be failing: when
-// at least 1/badSampleDivisor of its requests fail in a second, well above a healthy rate.
-const badSampleDivisor = 7
+// failingRateDivisor defines an instance as failing when one in this many requests fails in a second.
+// It is used only to measure the time from failure to ejection.
+const failingRateDivisor = 7
 
-// Reporter receives the request outcomes on one caller's stream. It is not safe for concurrent use.
-type Reporter struct {
-	engine *Engine
-	r      *evidence.Reporter
-	caller authz.Caller
-	from   outcome.Caller
+// ClientReporter receives the request outcomes that one client streams. Not safe for concurrent use.
+type ClientReporter struct {
+	engine   *Engine
+	stream   *evidence.Reporter
+	identity authz.Caller   // checked against each service's allowed callers
+	labels   outcome.Caller // the client's zone and revision
 
-	term  *term            // the term in which cache is valid
-	cache []cachedInstance // indexed by position in the previous report
-	rows  []outcome.Row    // reused buffer
+	term  *leaderState             // the leadership term in which cache was filled
+	cache []cachedInstance         // indexed by position in the previous report
+	rows  []outcome.InstanceCounts // reused buffer
 }
 
 // cachedInstance is the result of a registry lookup. A stream reports the same instances every
 // second, and lookups by ID would dominate the processing cost.
 type cachedInstance struct {
 	id, service string
-	handle      uint32
+	numericID   uint32
 }
 
-// lookup returns an instance's numeric ID and service, cached by its position i in the report.
-func (r *Reporter) lookup(i int, id string) cachedInstance {
-	if i < len(r.cache) && r.cache[i].id == id {
-		return r.cache[i]
+// lookup returns an instance's numeric ID and service, cached by its position in the client's report.
+func (r *ClientReporter) lookup(position int, id string) cachedInstance {
+	if position < len(r.cache) && r.cache[position].id == id {
+		return r.cache[position]
 	}
 	x := cachedInstance{id: id}
-	if x.handle, x.service = r.term.reg.Handle(id); x.handle == 0 {
+	if x.numericID, x.service = r.term.reg.Handle(id); x.numericID == 0 {
 		return x // not cached: it may be registered by the next report
 	}
-	if i > 0 && i <= len(r.cache) && r.cache[i-1].service == x.service {
-		x.service = r.cache[i-1].service // a shared string compares faster
+	if position > 0 && position <= len(r.cache) && r.cache[position-1].service == x.service {
+		x.service = r.cache[position-1].service // a shared string compares faster
 	}
-	if i < len(r.cache) {
-		r.cache[i] = x
-	} else if i == len(r.cache) && i < outcome.MaxRows {
+	if position < len(r.cache) {
+		r.cache[position] = x
+	} else if position == len(r.cache) && position < outcome.MaxRows {
 		r.cache = append(r.cache, x)
 	}
 	return x
 }
 
-// Reporter returns a Reporter for a caller whose identity has the form ROLE/NAME.
-func (e *Engine) Reporter(identity string) *Reporter {
+// NewClientReporter returns a receiver for one client's outcomes. identity has the form ROLE/NAME.
+func (e *Engine) NewClientReporter(identity string) *ClientReporter {
 	role, name, _ := strings.Cut(identity, "/")
-	return &Reporter{engine: e, r: evidence.NewReporter(identity), caller: authz.Caller{Role: role, Name: name}}
+	return &ClientReporter{engine: e, stream: evidence.NewReporter(identity), identity: authz.Caller{Role: role, Name: name}}
 }
 
 // SetCaller sets the client zone and revision to which later reports are attributed.
-func (r *Reporter) SetCaller(c outcome.Caller) { r.from = c }
+func (r *ClientReporter) SetCaller(c outcome.Caller) { r.labels = c }
 
 // AddWireBytes adds the bytes of a report, and of the requests it covers, to the traffic metrics.
-func (r *Reporter) AddWireBytes(reportBytes, requestBytes uint64) {
+func (r *ClientReporter) AddWireBytes(reportBytes, requestBytes uint64) {
 	r.engine.addWireBytes(reportBytes, requestBytes)
 }
 
-func (e *Engine) addWireBytes(report, calls uint64) {
-	if t := e.currentTerm(); t != nil {
-		t.ingest.RecordBytes(outcomeBytes, report)
-		t.ingest.RecordBytes(callBytes, calls)
+func (e *Engine) addWireBytes(reportBytes, requestBytes uint64) {
+	if t := e.currentLeaderState(); t != nil {
+		t.ingest.AddReceivedBytes(outcomeTraffic, reportBytes)
+		t.ingest.AddReceivedBytes(requestTraffic, requestBytes)
 	}
 }
 
 // Submit ingests one second of outcomes. Outcomes for services whose policy denies the caller are
 // discarded and counted. It returns false if this replica is not the leader.
-func (r *Reporter) Submit(sequence uint64, observations []outcome.Observation) bool {
-	t := r.engine.currentTerm()
+func (r *ClientReporter) Submit(sequence uint64, observations []outcome.Observation) bool {
+	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
 	}
@@ -90,21 +90,21 @@ func (r *Reporter) Submit(sequence uint64, observations []outcome.Observation) b
 	for i, o := range observations {
 		x := r.lookup(i, o.Instance)
 		if x.service != last {
-			allowed := t.eval.Callers(x.service)
-			last, denied = x.service, len(allowed) > 0 && authz.Check(r.caller, x.service, allowed) != nil
+			allowed := t.eval.AllowedCallers(x.service)
+			last, denied = x.service, len(allowed) > 0 && authz.Check(r.identity, x.service, allowed) != nil
 		}
 		if denied {
 			forbidden++
 			continue
 		}
-		if failed := uint64(o.Failed); failed > 0 && failed*badSampleDivisor >= uint64(o.OK)+failed {
-			t.detection.recordFailure(x.handle, time.Now())
+		if failed := uint64(o.Failed); failed > 0 && failed*failingRateDivisor >= uint64(o.OK)+failed {
+			t.latency.recordFailure(x.numericID, time.Now())
 		}
-		r.rows = append(r.rows, outcome.Row{Instance: x.handle, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing})
+		r.rows = append(r.rows, outcome.InstanceCounts{Instance: x.numericID, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing})
 	}
 	t.mu.Unlock()
-	t.ingest.Discard(outcome.NotAllowed, forbidden)
-	t.ingest.AddOutcomes(r.r, evidence.Batch{Number: sequence, Caller: r.from, Rows: r.rows})
+	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
+	t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows})
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
 	}
@@ -114,36 +114,36 @@ func (r *Reporter) Submit(sequence uint64, observations []outcome.Observation) b
 	return true
 }
 
-// Relay receives request results that a relay summed over its clients. Not safe for concurrent use.
-type Relay struct {
+// RelayReporter receives outcomes that a relay summed over its clients. Not safe for concurrent use.
+type RelayReporter struct {
 	engine *Engine
-	r      evidence.Relay
+	stream evidence.RelayDeduplicator
 }
 
-// Relay returns a Relay for a new stream.
-func (e *Engine) Relay() *Relay { return &Relay{engine: e} }
+// NewRelayReporter returns a receiver for the request outcomes that one relay forwards.
+func (e *Engine) NewRelayReporter() *RelayReporter { return &RelayReporter{engine: e} }
 
 // AddWireBytes adds the bytes of the reports that the relay received, and of the requests they cover,
 // to the traffic metrics.
-func (r *Relay) AddWireBytes(reportBytes, requestBytes uint64) {
+func (r *RelayReporter) AddWireBytes(reportBytes, requestBytes uint64) {
 	r.engine.addWireBytes(reportBytes, requestBytes)
 }
 
 // Submit ingests one second of merged outcomes. It returns false if this replica is not the leader.
-func (r *Relay) Submit(m outcome.MergedBatch) bool {
-	t := r.engine.currentTerm()
+func (r *RelayReporter) Submit(m outcome.MergedBatch) bool {
+	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
 	}
-	rows := make([]evidence.MergedRow, len(m.Rows))
+	rows := make([]evidence.MergedOutcomes, len(m.Instances))
 	t.mu.Lock()
-	for i, o := range m.Rows {
+	for i, o := range m.Instances {
 		handle, _ := t.reg.Handle(o.Instance)
-		rows[i] = evidence.MergedRow{Instance: handle, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
+		rows[i] = evidence.MergedOutcomes{Instance: handle, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
 	}
 	t.mu.Unlock()
-	t.ingest.AddMerged(&r.r, evidence.MergedBatch{Number: m.Number, Reports: uint32(m.Reports), Callers: m.Callers, Groups: m.Groups, Rows: rows})
-	if slices.ContainsFunc(m.Rows, func(o outcome.Merged) bool { return o.Refused != 0 }) {
+	t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Callers: m.Labels, Groups: m.Services, Instances: rows})
+	if slices.ContainsFunc(m.Instances, func(o outcome.Merged) bool { return o.Refused != 0 }) {
 		t.requestFlush()
 	}
 	return true

@@ -16,17 +16,17 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	defer st.Close()
 	p := New(Config{Store: st, Bucket: &fakeBucket{objects: map[string][]byte{}}, Sources: onlyHosts(&fakeHost{changed: make(chan struct{})})})
 	t := p.startTerm(b.Context(), &fakeLeader{store: st, number: 1})
-	p.setTerm(t)
+	p.setLeaderState(t)
 	ids := make([]string, instances)
 	for i := range ids {
 		ids[i] = fmt.Sprintf("01M8N67BYMY78NVWWS0%07d", i)
 		x, _ := t.reg.Put(registry.Instance{ID: ids[i], Service: fmt.Sprint("s", i%450), Address: "127.0.0.1:1", Listening: true})
 		t.updateInstance(x)
 	}
-	reporters := make([]*Reporter, instances)
+	reporters := make([]*ClientReporter, instances)
 	seen := make([][]outcome.Observation, len(reporters))
 	for i := range reporters {
-		reporters[i] = p.Reporter(fmt.Sprint("caller/", i))
+		reporters[i] = p.NewClientReporter(fmt.Sprint("caller/", i))
 		for k := range perBatch {
 			seen[i] = append(seen[i], outcome.Observation{Instance: ids[(i*7919+k*450)%instances], OK: 10})
 		}
@@ -37,7 +37,7 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 		n++
 		reporters[i].Submit(uint64(n), seen[i])
 		if i == len(reporters)-1 {
-			t.ingest.Seal()
+			t.ingest.EndTick()
 		}
 	}
 	for range reporters { // warm up each reporter

@@ -30,11 +30,11 @@ func TestPolicy_AllowedCallersArePublishedAndEnforced(t *testing.T) {
 		if v := l.View("s"); !slices.Equal(v.Callers, p.AllowedCallers) || v.Version == before {
 			t.Errorf("view allows %v at version %s, want the policy's callers at a version after %s", v.Callers, v.Version, before)
 		}
-		discarded := func() uint64 { return l.currentTerm().ingest.Discarded()[outcome.NotAllowed] }
+		discarded := func() uint64 { return l.currentLeaderState().ingest.Discarded()[outcome.NotAllowed] }
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
 			old := discarded()
-			if !l.Reporter(identity).Submit(1, seen) {
+			if !l.NewClientReporter(identity).Submit(1, seen) {
 				t.Fatalf("report from %s was rejected", identity)
 			}
 			if got := discarded() - old; allowed && got != 0 || !allowed && got != 2 {
@@ -84,7 +84,7 @@ func TestReporter_ResolvesHandlesWhenInstancesChange(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		c := l.Reporter("gateway/g")
+		c := l.NewClientReporter("gateway/g")
 		for second, names := range [][]string{{"i1", "i2"}, {"i1", "i2"}, {"i2", "i1", "i3"}, {"unknown", "i1"}, {"i3"}, {"i1", "i2", "i3"}} {
 			var seen []outcome.Observation
 			for _, id := range names {
@@ -94,7 +94,7 @@ func TestReporter_ResolvesHandlesWhenInstancesChange(t *testing.T) {
 				t.Fatal("report was rejected")
 			}
 			for i, id := range names {
-				if want, _ := l.currentTerm().reg.Handle(id); c.rows[i].Instance != want {
+				if want, _ := l.currentLeaderState().reg.Handle(id); c.rows[i].Instance != want {
 					t.Errorf("second %d: handle of %s = %d, want %d", second, id, c.rows[i].Instance, want)
 				}
 			}

@@ -23,7 +23,7 @@ func (r *fixture) setPolicy(p policy.Policy) {
 	}
 	r.applied++
 	w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -50,7 +50,7 @@ func TestPolicy_AppliesOnNextTick(t *testing.T) {
 		if v := l.View("s"); v.InRotation() != 1 || v.HealthIgnored("s-00001", "z") {
 			t.Errorf("fraction 0.1: view = %+v, want 1 in rotation and no trip", v)
 		}
-		p.Guard = policy.Guard{Fraction: 0.5, Mode: assemble.Honor}
+		p.Guard = policy.FractionGuard{Fraction: 0.5, Mode: assemble.HonorVerdicts}
 		r.setPolicy(p)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
@@ -109,7 +109,7 @@ func TestPolicy_InvalidRecordKeepsCurrentPolicy(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		r.applied++
 		w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: []byte(`{"zonePolicy": "near"}`)}
-		if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
+		if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Second)

@@ -8,7 +8,7 @@ import (
 )
 
 // newScheduler returns a probe scheduler that resumes from the stored prober records.
-func (t *term) newScheduler(stored []store.Document) *scheduler.Scheduler {
+func (t *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Lock: &t.mu, Eval: t.eval, Ingest: t.ingest, Log: t.log, Now: t.engine.cfg.Now,
 		Epoch: t.leader.Epoch, Commit: t.leader.Commit, ReadyPath: t.leader.ReadyPath,
@@ -17,18 +17,18 @@ func (t *term) newScheduler(stored []store.Document) *scheduler.Scheduler {
 				t.reconfigure(name)
 			}
 		},
-		OnFailure: t.detection.recordFailure, OnRefused: t.requestFlush,
+		OnFailure: t.latency.recordFailure, OnRefused: t.requestFlush,
 		OnAssigned: func(id string) {
 			if x, known := t.reg.Get(id); known {
-				t.registerWithIngest(x)
+				t.acceptEvidenceFor(x)
 			}
 		},
 	}, stored)
 }
 
-// Prober connects the named prober, and returns the stream for its assignments and results.
-func (e *Engine) Prober(name, zone string) (s *scheduler.ProberStream, err error) {
-	e.withTerm(func(t *term) { s = t.probes.Connect(name, zone) })
+// ConnectProber connects the named prober, and returns the stream for its assignments and results.
+func (e *Engine) ConnectProber(name, zone string) (s *scheduler.ProberStream, err error) {
+	e.withLeaderState(func(t *leaderState) { s = t.probes.Connect(name, zone) })
 	if s == nil {
 		return nil, ErrNotLeader
 	}
@@ -36,20 +36,20 @@ func (e *Engine) Prober(name, zone string) (s *scheduler.ProberStream, err error
 }
 
 // Probers returns the probers, sorted by name, and the number of instances left without one.
-func (e *Engine) Probers() (all []scheduler.ProberState, unassigned int, leading bool) {
-	leading = e.withTerm(func(t *term) { all, unassigned = t.probes.Probers() })
-	return all, unassigned, leading
+func (e *Engine) Probers() (probers []scheduler.ProberState, unassigned int, leading bool) {
+	leading = e.withLeaderState(func(t *leaderState) { probers, unassigned = t.probes.Probers() })
+	return probers, unassigned, leading
 }
 
 // ErrNotLeader is returned while this replica is not the leader, or is still loading its state.
 var ErrNotLeader = errors.New("this replica is not the leader or is still starting")
 
-// describeProbes adds a line that names an instance's probers to the lines that explain its health.
-func (t *term) describeProbes(id, service string, lines []string) []string {
-	if !t.settings.declared(service).Profile.Probe || len(lines) == 0 {
+// appendProberInfo adds the names of an instance's probers to the lines that explain its health.
+func (t *leaderState) appendProberInfo(id, service string, lines []string) []string {
+	if !t.settings.baseContract(service).Profile.Probe || len(lines) == 0 {
 		return lines
 	}
-	if !t.settings.effective(service).Profile.Probe {
+	if !t.settings.effectiveContract(service).Profile.Probe {
 		lines[0] = "probes: no prober is running"
 		return lines
 	}

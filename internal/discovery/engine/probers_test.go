@@ -33,7 +33,7 @@ func (f *simFleet) advance(d time.Duration) {
 // setProfile stores the default contract with capability profile p.
 func (f *simFleet) setProfile(p eligibility.Profile) {
 	f.t.Helper()
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	c.Profile = p
 	f.setContract(c)
 }
@@ -171,7 +171,7 @@ func withFewTargets(t *testing.T, f func(f *simFleet, blockProbers func())) {
 
 func TestProbes_RefusalsOverruledByTraffic(t *testing.T) {
 	withFewTargets(t, func(f *simFleet, blockProbers func()) {
-		r, second := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, second := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		calls := func(seconds int) {
 			for range seconds {
 				second++
@@ -225,7 +225,7 @@ func TestProbes_RefusalsWithoutTrafficTripGuard(t *testing.T) {
 func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 	withFleet(t, threeZones, 2, 1, func(f *simFleet) {
 		f.advance(10 * time.Second)
-		s, err := f.leader.Prober("p-liar", "z") // zone z has no instances
+		s, err := f.leader.ConnectProber("p-liar", "z") // zone z has no instances
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -238,7 +238,7 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.Handle, Result: eligibility.Refused}}) // duplicate
 			f.advance(time.Second)
 		}
-		got := f.leader.currentTerm().ingest.Discarded()
+		got := f.leader.currentLeaderState().ingest.Discarded()
 		if got[evidence.NotAssigned] != 20 || got[outcome.Repeated] != 20 {
 			t.Errorf("discarded = %v, want 20 unassigned and 20 repeated", got)
 		}
@@ -273,7 +273,7 @@ func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 
 // reportTraffic reports perSecond requests to each instance for the given seconds, or until the condition
 // holds. A closed port is reported as refused once and then gets no traffic.
-func (f *simFleet) reportTraffic(r *Reporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
+func (f *simFleet) reportTraffic(r *ClientReporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
 	f.t.Helper()
 	for range seconds {
 		var seen []outcome.Observation
@@ -303,10 +303,10 @@ func (f *simFleet) reportTraffic(r *Reporter, number *uint64, perSecond uint32, 
 
 func TestProbes_ClosedPortEjectedAtRelaxedInterval(t *testing.T) {
 	withFleet(t, []string{"a"}, 12, 2, func(f *simFleet) {
-		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		for i := range 12 {
-			if x := f.target(instanceOf("a", i).ID); x.Interval != scheduler.RelaxedSeconds*time.Second {
+			if x := f.target(instanceOf("a", i).ID); x.Interval != scheduler.MaxRelaxedSeconds*time.Second {
 				t.Errorf("probe interval of %s = %s, want the relaxed interval", instanceOf("a", i).ID, x.Interval)
 			}
 		}
@@ -326,7 +326,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.zones.edit(func([]fleet.HostState) {})
-		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
 		f.net.set(instanceOf("a", 0).Address, "fails")
 		f.reportTraffic(r, &number, 20, 60, nil)
@@ -473,7 +473,7 @@ func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
 		if back, _ := f.storedAssignment(); cmp.Diff(before, back) != "" {
 			t.Errorf("assignment was not restored:\n%s", cmp.Diff(before, back))
 		}
-		if got := f.leader.currentTerm().ingest.Discarded(); got[evidence.NotAssigned] != 0 {
+		if got := f.leader.currentLeaderState().ingest.Discarded(); got[evidence.NotAssigned] != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -499,7 +499,7 @@ func TestAssignment_SurvivesFailover(t *testing.T) {
 		if d := cmp.Diff(before, after); d != "" || again != version {
 			t.Errorf("version %d became %d:\n%s", version, again, d)
 		}
-		if got := f.leader.currentTerm().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentLeaderState().ingest.Discarded(); len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 		all, _, _ := f.leader.Probers()
@@ -540,7 +540,7 @@ func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		handle := f.status("a1").Handle
-		in := f.leader.currentTerm().ingest
+		in := f.leader.currentLeaderState().ingest
 		// Add probers until a1 moves away from the first.
 		first := f.target("a1").Probers[0]
 		for i := 0; slices.Contains(f.target("a1").Probers, first); i++ {
@@ -602,9 +602,9 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 		if n := f.resetDials("p-a1"); n != 10 {
 			t.Errorf("%d probes in 50s, want 10", n)
 		}
-		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
-		if interval() != scheduler.RelaxedSeconds*time.Second {
+		if interval() != scheduler.MaxRelaxedSeconds*time.Second {
 			t.Errorf("busy interval = %s, want the relaxed interval", interval())
 		}
 		f.resetDials("p-a1")
@@ -617,7 +617,7 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 
 // target returns a copy of the scheduler's target, or the zero value.
 func (f *simFleet) target(id string) (x scheduler.Target) {
-	f.leader.withTerm(func(t *term) {
+	f.leader.withLeaderState(func(t *leaderState) {
 		x = t.probes.Target(id)
 		x.Results = slices.Clone(x.Results)
 	})
@@ -646,7 +646,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 		if s := f.status("a1"); s.Rule != eligibility.SelfReportedDraining {
 			t.Errorf("a1 is %v (%v), want self-reported-draining", s.Verdict, s.Rule)
 		}
-		if got := f.leader.currentTerm().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentLeaderState().ingest.Discarded(); len(got) != 0 {
 			t.Errorf("discarded = %v, want none", got)
 		}
 	})
@@ -654,7 +654,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 
 func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 	withFleet(t, []string{"a"}, 6, 2, func(f *simFleet) {
-		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		busy := func(seconds int) { // 20 requests of 1 kB per instance per second
 			for range seconds {
 				f.reportTraffic(r, &number, 20, 1, nil)
@@ -662,10 +662,10 @@ func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 			}
 		}
 		busy(30)
-		before := f.leader.currentTerm().ingest.Bytes()
+		before := f.leader.currentLeaderState().ingest.ReceivedBytes()
 		busy(200)
-		after := f.leader.currentTerm().ingest.Bytes()
-		probes, calls := after[scheduler.WireClass]-before[scheduler.WireClass], after[callBytes]-before[callBytes]
+		after := f.leader.currentLeaderState().ingest.ReceivedBytes()
+		probes, calls := after[scheduler.BytesMetricLabel]-before[scheduler.BytesMetricLabel], after[requestTraffic]-before[requestTraffic]
 		if probes == 0 || 1000*probes >= 5*calls {
 			t.Errorf("%d probe bytes for %d request bytes (%.2f%%), want under 0.5%%", probes, calls, 100*float64(probes)/float64(calls))
 		}
@@ -721,7 +721,7 @@ func TestProbes_UseContractCheck(t *testing.T) {
 		if c := f.counts(); c[view.Eligible] != 2 {
 			t.Fatalf("verdicts = %v, want all eligible", c)
 		}
-		c := eligibility.Default()
+		c := eligibility.DefaultContract()
 		c.Check = &eligibility.ProbeCheck{Kind: "http", Path: "health"}
 		f.setContract(c)
 		f.advance(20 * time.Second)
@@ -755,11 +755,11 @@ func TestAssignment_FollowsProberZoneChange(t *testing.T) {
 func TestProberStream_NewReplacesOld(t *testing.T) {
 	withFleet(t, []string{"a"}, 2, 0, func(f *simFleet) {
 		f.advance(time.Second)
-		earlier, err := f.leader.Prober("p", "a")
+		earlier, err := f.leader.ConnectProber("p", "a")
 		if err != nil {
 			t.Fatal(err)
 		}
-		later, err := f.leader.Prober("p", "a")
+		later, err := f.leader.ConnectProber("p", "a")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -772,7 +772,7 @@ func TestProberStream_NewReplacesOld(t *testing.T) {
 		if earlier.Submit(1, nil) || !later.Submit(1, nil) {
 			t.Error("only the new stream should accept results")
 		}
-		if n := later.NextUpdate(); !n.Full || !n.Assignment {
+		if n := later.NextUpdate(); !n.Full || !n.TargetsChanged {
 			t.Errorf("first update = %+v, want a full assignment", n)
 		}
 	})

@@ -12,41 +12,41 @@ import (
 
 // viewPublisher decides when changed views are published, and delays non-urgent ones under load.
 type viewPublisher struct {
-	mu             sync.Locker // the term's
+	mu             sync.Locker // shared with the engine's other components
 	views          Publisher
-	shed           func(window time.Duration, reason string) // announces delays caused by overload
+	announceDelay  func(window time.Duration, reason string) // reports delays caused by overload
 	eval           *evaluate.Evaluator
 	services       serviceMap
 	log            *slog.Logger
-	deferFirstView func(service string) bool // reports whether the first view must wait
-	onPublish      func(service string, p evaluate.Published)
+	deferFirstView func(service string) bool // reports whether a new leader must wait before publishing
+	onPublish      func(service string, p evaluate.PublishResult)
 
 	startedAt         time.Time
-	pending           slo.Deferred // services with delayed changes
+	pending           slo.DeferredChanges // services with delayed changes
 	pacer             slo.Pacer
-	routesAt          uint64 // sequence of the routes in the evaluator
-	publishedRoutesAt uint64 // routesAt as of the last publication
+	routesSequence    uint64 // store sequence of the latest routes received
+	publishedSequence uint64 // routesSequence as of the last publication
 }
 
-// publish sends changed endpoint lists (views) to subscribers, and reports whether they include a
-// route change. Urgent changes go at once; others wait for the once-per-second call (onTick) at which
-// they are due. Route changes wait only under overload, because rollouts depend on them.
+// publish sends changed views to subscribers, and reports whether a route table change took effect.
+// Urgent changes are always sent. Batched changes are sent when due, and only if onTick is set.
 func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
-	routesApplied, vp.publishedRoutesAt = vp.publishedRoutesAt != vp.routesAt, vp.routesAt
+	routesApplied, vp.publishedSequence = vp.publishedSequence != vp.routesSequence, vp.routesSequence
 	now, window := time.Since(vp.startedAt), vp.pacer.Window()
+	// Route changes wait only under overload, because rollouts depend on them.
 	due := func(name string) bool {
 		return onTick && vp.pending.Due(name, now, window) || vp.services.get(name).routePending && !vp.eval.Shedding
 	}
-	for _, name := range vp.pending.Waiting() {
+	for _, name := range vp.pending.Services() {
 		if due(name) {
-			vp.eval.Touch(name)
+			vp.eval.MarkDirty(name)
 		}
 	}
-	for _, name := range vp.eval.Touched() {
+	for _, name := range vp.eval.TakeDirty() {
 		if vp.deferFirstView(name) {
-			vp.eval.Touch(name) // retry at the next publication
+			vp.eval.MarkDirty(name) // retry at the next publication
 			continue
 		}
 		p := vp.eval.Publish(name, due(name))
@@ -65,11 +65,11 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	return routesApplied
 }
 
-// adjustWindow sets how long non-urgent changes are batched, and notifies subscribers of overload.
-func (vp *viewPublisher) adjustWindow(load slo.Load) {
+// adjustBatchWindow sets how long non-urgent changes are batched, and notifies subscribers of overload.
+func (vp *viewPublisher) adjustBatchWindow(load slo.Load) {
 	vp.mu.Lock()
 	_, before := vp.pacer.Shedding()
-	vp.pacer.Step(load)
+	vp.pacer.Adjust(load)
 	reason, shedding := vp.pacer.Shedding()
 	window := vp.pacer.Window()
 	vp.eval.Shedding = shedding
@@ -84,14 +84,14 @@ func (vp *viewPublisher) adjustWindow(load slo.Load) {
 		window = 0
 	}
 	if shedding || before {
-		vp.shed(window, reason)
+		vp.announceDelay(window, reason)
 	}
 }
 
-// ViewReflects reports whether a service's published view reflects its routes as of the given store
-// commit or later, and gives the reason if not.
+// ViewReflects reports whether a service's published view includes all route changes up to the given
+// store commit. If not, it gives the reason.
 func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok bool) {
-	t := e.currentTerm()
+	t := e.currentLeaderState()
 	if t == nil {
 		return "discovery is still starting", false
 	}
@@ -99,7 +99,7 @@ func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok 
 	defer t.mu.Unlock()
 	_, shed := t.publisher.pacer.Shedding()
 	switch {
-	case t.publisher.routesAt < commit:
+	case t.publisher.routesSequence < commit:
 		return "discovery has not received the routes yet", false
 	case t.eval.View(service) == nil:
 		return "no instance of the routed revisions is registered", false
@@ -111,13 +111,12 @@ func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok 
 	return "", true
 }
 
-// Withdraw marks instances as terminating, which removes them from the view immediately unless the
-// publisher is overloaded. The controller stops them after callers acknowledge that view. Calling it
-// again extends the withdrawal.
+// Withdraw removes instances from the view so that they can be stopped once clients acknowledge it.
+// Overload can delay the removal. A withdrawal expires unless the call is repeated.
 func (e *Engine) Withdraw(service string, instances []string) {
-	e.withTerm(func(t *term) {
+	e.withLeaderState(func(t *leaderState) {
 		for _, id := range instances {
-			if t.inventory.Withdraw(service, id) {
+			if t.inventory.PlanStop(service, id) {
 				t.services.get(service).routePending = true
 				t.requestFlush()
 			}
@@ -125,9 +124,9 @@ func (e *Engine) Withdraw(service string, instances []string) {
 	})
 }
 
-// MayPick returns the callers whose cached views may still route to one of the instances.
-func (e *Engine) MayPick(service string, instances []string) routing.StaleCallers {
-	if e.currentTerm() == nil { // no views are being sent
+// StaleCallers returns the callers whose cached views may still route to one of the instances.
+func (e *Engine) StaleCallers(service string, instances []string) routing.StaleCallers {
+	if e.currentLeaderState() == nil { // no views are being sent
 		return routing.StaleCallers{Reason: "discovery, which is still starting"}
 	}
 	return e.cfg.Acks.StaleCallers(service, instances)
@@ -139,7 +138,7 @@ const confirmTimeout = 5 * time.Second
 
 // deferFirstView reports whether a new leader must wait before it first publishes a service's
 // endpoints. The store can be older than clients' caches, and list instances that stopped long ago.
-func (t *term) deferFirstView(name string) bool {
+func (t *leaderState) deferFirstView(name string) bool {
 	if t.eval.View(name) != nil {
 		return false
 	}
@@ -149,8 +148,8 @@ func (t *term) deferFirstView(name string) bool {
 	if time.Since(t.publisher.startedAt) >= confirmTimeout {
 		return false
 	}
-	if t.leader.Evicted(name) && len(t.reg.ByService(name)) == 0 {
+	if t.leader.HasInstancesOnExcludedHosts(name) && len(t.reg.ByService(name)) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return t.inventory.Unconfirmed(name)
+	return t.inventory.AwaitsReports(name)
 }

@@ -34,15 +34,15 @@ func (f *recordingPublisher) note(format string, a ...any) {
 	f.lines = append(f.lines, fmt.Sprintf(format, a...))
 }
 
-func (f *recordingPublisher) Begin(e view.Epoch)    { f.note("begin %d", e.Number) }
-func (f *recordingPublisher) Forget(service string) { f.note("forget %s", service) }
-func (f *recordingPublisher) End()                  { f.note("end") }
+func (f *recordingPublisher) BeginTerm(e view.Epoch) { f.note("begin %d", e.Number) }
+func (f *recordingPublisher) Forget(service string)  { f.note("forget %s", service) }
+func (f *recordingPublisher) EndTerm()               { f.note("end") }
 
 func (f *recordingPublisher) StaleCallers(string, []string) routing.StaleCallers {
 	return routing.StaleCallers{}
 }
 
-func (f *recordingPublisher) Load() slo.Load                    { return slo.Load{} }
+func (f *recordingPublisher) SampleLoad() slo.Load              { return slo.Load{} }
 func (f *recordingPublisher) SetShedding(time.Duration, string) {}
 
 func (f *recordingPublisher) setMissed(missed map[string]string) {
@@ -51,7 +51,7 @@ func (f *recordingPublisher) setMissed(missed map[string]string) {
 	f.missed = missed
 }
 
-func (f *recordingPublisher) MissedObjectives() map[string]string {
+func (f *recordingPublisher) SlowPropagationByService() map[string]string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.missed
@@ -100,12 +100,12 @@ func TestPublish_ExitIsUrgentAndRecordedFirst(t *testing.T) {
 		time.Sleep(3*time.Second + 300*time.Millisecond)
 		r.wantPublished(f, "begin 1; i1 i2 i3 i4 of 4, 1/1 urgent false")
 		r.hosts.set("i1", fleet.InstanceExited)
-		time.Sleep(2 * urgentWindow)
+		time.Sleep(2 * urgentPublishInterval)
 		r.wantPublished(f, "i2 i3 i4 of 4, 1/2 urgent true, after its record")
 		time.Sleep(time.Second) // the change to the zone count is deferred
 		r.wantPublished(f, "i2 i3 i4 of 3, 1/3 urgent false, after its record")
 		for _, x := range r.history() {
-			if x.Instance == "i1" && x.To.String() == "ineligible" && (x.Rule.String() != "exited" || x.Late || x.State.EvaluatedAt != x.Tick) {
+			if x.Instance == "i1" && x.To.String() == "ineligible" && (x.Rule.String() != "exited" || x.StoredLate || x.State.EvaluatedAt != x.Tick) {
 				t.Errorf("record = %+v, want rule exited and not late", x)
 			}
 		}
@@ -136,7 +136,7 @@ func TestPublish_NewEpochRepublishesViews(t *testing.T) {
 		bumper, done := &epochBumper{fakeLeader: first.fake}, make(chan struct{})
 		go func() {
 			defer close(done)
-			New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: f, Acks: f}).Run(ctx, bumper, bumper)
+			New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: f, Acks: f}).Run(ctx, bumper, bumper)
 		}()
 		defer func() { <-done }()
 		defer end()

@@ -17,246 +17,244 @@ import (
 )
 
 const (
-	// warmupTicks is how many earlier seconds a replay runs first, to restore the failure rates.
-	warmupTicks = 1800
-	// sameEventTicks is how many seconds apart two replays may see an ejection, or a shortage of
-	// healthy instances, for it to count as the same event.
+	// replayWarmupTicks is how much extra history is loaded when a health contract is tested on
+	// recorded evidence. It lets the failure rates settle before the tested period starts.
+	replayWarmupTicks = 1800
+	// sameEventTicks is the tolerance for matching events, such as ejections, between two such tests.
 	sameEventTicks = 60
 )
 
-// ReplayResult describes what a proposed health contract would have done with the retained evidence.
+// ReplayResult describes what a proposed health contract would have done with recorded evidence.
 type ReplayResult struct {
 	From, To time.Time
-	// Seconds is the part of the window in which the service had instances, and Lost the part of that
-	// without retained evidence.
-	Seconds, Lost int
-	// Recorded counts the actual transitions in the window, and Reproduced those that a replay of the
-	// current contract also yields.
-	Recorded, Reproduced int
-	Removals             []Removal // chronological
-	AvoidedRemovals      []Removal // under the current contract but not the proposed one
-	Trips                []GuardTrip
+	// Seconds is how long the service existed in the period. MissingSeconds of those have no evidence.
+	Seconds, MissingSeconds int
+	// RecordedChanges counts the real verdict changes in the period. ReproducedChanges counts those
+	// that also occur in a replay of the current contract.
+	RecordedChanges, ReproducedChanges int
+	Ejections                          []ReplayedEjection // under the proposed contract, oldest first
+	AvoidedEjections                   []ReplayedEjection // under the current contract but not the proposed one
+	GuardActivations                   []GuardActivation
 }
 
-// Removal is an ejection that occurred when recorded health data was replayed to test a contract.
-type Removal struct {
+// ReplayedEjection is an ejection that occurred when a health contract was tested on recorded
+// evidence.
+type ReplayedEjection struct {
 	Instance string
 	At       time.Time
 	Rule     eligibility.Rule
 	Reason   string
-	// AlsoCurrent is true if the current contract also ejected the instance.
-	AlsoCurrent bool
+	// UnderBothContracts is true if the current and the proposed contract both eject the instance.
+	UnderBothContracts bool
 }
 
-// GuardTrip is a moment in a replay at which a proposed health contract left too few healthy
-// instances in a zone: InRotation out of Counted. AlsoCurrent means the current contract did too.
-type GuardTrip struct {
+// GuardActivation is a moment at which a proposed health contract would have activated the fraction
+// guard, by leaving too few healthy instances in a zone.
+type GuardActivation struct {
 	At                  time.Time
 	Group, Zone         string
-	InRotation, Counted int
-	AlsoCurrent         bool
+	InRotation, Counted int  // healthy and total instances
+	UnderBothContracts  bool // the current contract activated the guard too
 }
 
 // HasRegressions reports whether the proposed health contract ejects an instance, or leaves too few
 // healthy ones in a zone, where the current contract does not.
 func (t ReplayResult) HasRegressions() bool {
-	return slices.ContainsFunc(t.Removals, func(r Removal) bool { return !r.AlsoCurrent }) ||
-		slices.ContainsFunc(t.Trips, func(r GuardTrip) bool { return !r.AlsoCurrent })
+	return slices.ContainsFunc(t.Ejections, func(r ReplayedEjection) bool { return !r.UnderBothContracts }) ||
+		slices.ContainsFunc(t.GuardActivations, func(r GuardActivation) bool { return !r.UnderBothContracts })
 }
 
 // Inconclusive returns a reason if too much evidence is missing to rule out regressions, and
 // otherwise "". Any regressions found are still valid.
 func (t ReplayResult) Inconclusive() string {
-	if replayed := t.Seconds - t.Lost; 2*replayed < t.Seconds {
-		return fmt.Sprintf("in the %d s window, %d s of health data is missing, so regressions cannot be ruled out", t.Seconds, t.Lost)
+	if replayed := t.Seconds - t.MissingSeconds; 2*replayed < t.Seconds {
+		return fmt.Sprintf("in the %d s window, %d s of health data is missing, so regressions cannot be ruled out", t.Seconds, t.MissingSeconds)
 	}
 	return ""
 }
 
-// ReplayContract reports what health contract c would have done with a service's recorded health
-// data. since is the length of the period to replay, which ends now.
-func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.Contract, since time.Duration) (ReplayResult, error) {
-	t := e.currentTerm()
+// ReplayContract reports what a proposed health contract would have done with a service's recorded
+// evidence. The replayed period ends now.
+func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibility.Contract, period time.Duration) (ReplayResult, error) {
+	t := e.currentLeaderState()
 	if t == nil {
 		return ReplayResult{}, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot replay health data: discovery is still starting")
 	}
 	t.mu.Lock()
-	c = t.settings.adjust(name, c)
+	c = t.settings.adjustContract(service, c)
 	t.mu.Unlock()
-	seconds := int64(since / time.Second)
-	past, records, err := t.loadReplayInput(ctx, name, seconds)
+	periodSeconds := int64(period / time.Second)
+	input, records, err := t.loadReplayInput(ctx, service, periodSeconds)
 	if err != nil {
 		return ReplayResult{}, err
 	}
-	if len(past.Members) == 0 {
-		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no recorded health data", name)
+	if len(input.Instances) == 0 {
+		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no recorded health data", service)
 	}
-	timeOf := tickClock(records, past.To, e.cfg.Now())
-	base, proposed := evaluate.Replay(past), evaluate.DryRun(past, c)
-	from := min(firstTick(past, seconds), past.From)
-	out := ReplayResult{From: timeOf(from), To: timeOf(past.To), Seconds: int(past.To - from + 1)}
-	out.Lost = out.Seconds - countRetainedTicks(past)
-	out.Recorded, out.Reproduced = countReproduced(base, records, past)
-	currentRemovals, proposedRemovals := removals(base, timeOf), removals(proposed, timeOf)
+	tickToTime := newTickToTime(records, input.LastTick, e.cfg.Now())
+	base, proposed := evaluate.Replay(input), evaluate.DryRun(input, c)
+	from := min(replayStartTick(input, periodSeconds), input.FirstTick)
+	out := ReplayResult{From: tickToTime(from), To: tickToTime(input.LastTick), Seconds: int(input.LastTick - from + 1)}
+	out.MissingSeconds = out.Seconds - countTicksWithEvidence(input)
+	out.RecordedChanges, out.ReproducedChanges = countReproduced(base, records, input)
+	currentRemovals, proposedRemovals := replayedEjections(base, tickToTime), replayedEjections(proposed, tickToTime)
 	for i, r := range proposedRemovals {
-		proposedRemovals[i].AlsoCurrent = slices.ContainsFunc(currentRemovals, r.same)
+		proposedRemovals[i].UnderBothContracts = slices.ContainsFunc(currentRemovals, r.sameEvent)
 	}
 	for _, r := range currentRemovals {
-		if !slices.ContainsFunc(proposedRemovals, r.same) {
-			out.AvoidedRemovals = append(out.AvoidedRemovals, r)
+		if !slices.ContainsFunc(proposedRemovals, r.sameEvent) {
+			out.AvoidedEjections = append(out.AvoidedEjections, r)
 		}
 	}
-	out.Removals, out.Trips = proposedRemovals, trips(proposed, base, timeOf)
+	out.Ejections, out.GuardActivations = proposedRemovals, guardActivations(proposed, base, tickToTime)
 	return out, nil
 }
 
-// firstTick returns the tick at which a replay of the last given seconds starts. It is never before
-// the service's first instance was registered, and does not depend on what evidence is retained.
-func firstTick(past evaluate.History, seconds int64) int64 {
-	born := past.To
-	for _, m := range past.Members {
+// replayStartTick returns the first tick of a period that lasts periodSeconds and ends at input.To.
+// The result is never earlier than the registration of the service's first instance.
+func replayStartTick(input evaluate.History, periodSeconds int64) int64 {
+	born := input.LastTick
+	for _, m := range input.Instances {
 		born = min(born, m.RegisteredAt)
 	}
-	return max(past.To-seconds+1, born, 1)
+	return max(input.LastTick-periodSeconds+1, born, 1)
 }
 
-// loadReplayInput loads the history needed to replay the given number of a service's latest seconds.
-func (t *term) loadReplayInput(ctx context.Context, name string, seconds int64) (evaluate.History, []history.Record, error) {
+// loadReplayInput loads a service's evidence and verdict changes for the last periodSeconds.
+func (t *leaderState) loadReplayInput(ctx context.Context, service string, periodSeconds int64) (evaluate.History, []history.Record, error) {
 	t.mu.Lock()
-	past := evaluate.History{Service: name, Contract: t.settings.effective(name), Guard: t.settings.policy(name).Guard.Policy(), To: t.eval.Now()}
-	registered := t.eval.Registrations(name)
+	input := evaluate.History{Service: service, Contract: t.settings.effectiveContract(service), FractionGuard: t.settings.policy(service).Guard.Policy(), LastTick: t.eval.Now()}
+	registered := t.eval.Registrations(service)
 	t.mu.Unlock()
-	past.From = max(past.To-seconds+1, 1)
-	retained, err := t.archiver.Evidence.LoadService(ctx, past.From-warmupTicks, name)
+	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
+	retained, err := t.archiver.Evidence.LoadService(ctx, input.FirstTick-replayWarmupTicks, service)
 	if err != nil && len(retained.Ticks) == 0 {
-		return past, nil, fmt.Errorf("cannot read the health data of service %s: %w", name, err)
+		return input, nil, fmt.Errorf("cannot read the health data of service %s: %w", service, err)
 	}
-	past.Ticks = retained.Ticks
-	slices.SortFunc(past.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
-	if len(past.Ticks) > 0 { // the window cannot start before the retained evidence
-		past.From = max(past.From, past.Ticks[0].Number)
+	input.Ticks = retained.Ticks
+	slices.SortFunc(input.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
+	if len(input.Ticks) > 0 { // the window cannot start before the retained evidence
+		input.FirstTick = max(input.FirstTick, input.Ticks[0].Number)
 	}
-	records, err := t.loadTransitions(ctx, name, t.engine.cfg.Now().Add(-time.Duration(past.To-past.From+warmupTicks)*time.Second))
+	records, err := t.loadTransitions(ctx, service, t.engine.cfg.Now().Add(-time.Duration(input.LastTick-input.FirstTick+replayWarmupTicks)*time.Second))
 	if err != nil {
-		return past, nil, err
+		return input, nil, err
 	}
-	if past.PastContracts, err = t.earlierContracts(ctx, name, past); err != nil {
-		return past, nil, err
+	if input.PastContracts, err = t.earlierContracts(ctx, service, input); err != nil {
+		return input, nil, err
 	}
-	past.Members = replayMembers(records, registered, past)
-	return past, records, nil
+	input.Instances = instanceHistories(records, registered, input)
+	return input, records, nil
 }
 
-// loadTransitions returns a service's stored transitions and those archived since the given time,
-// oldest first.
-func (t *term) loadTransitions(ctx context.Context, name string, since time.Time) (all []history.Record, err error) {
-	all, err = records.List[history.Record](ctx, t.engine.cfg.Store, history.KindTransition, name+".")
+// loadTransitions returns a service's verdict changes, oldest first, going back at least to cutoff.
+func (t *leaderState) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
+	all, err = records.List[history.Record](ctx, t.engine.cfg.Store, history.KindTransition, service+".")
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
+		return nil, fmt.Errorf("cannot read the history of instance health changes: %w", err)
 	}
-	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool {
-		return !slices.ContainsFunc(all, func(r history.Record) bool { return !r.At.After(since) })
+	all, err = t.archiver.Archive.AppendTransitions(ctx, service, all, func(all []history.Record) bool {
+		return !slices.ContainsFunc(all, func(r history.Record) bool { return !r.At.After(cutoff) })
 	})
 	if err != nil {
-		t.log.Warn("replaying a health contract with incomplete archived history", "service", name, "error", err)
+		t.log.Warn("replaying a health contract with incomplete archived history", "service", service, "error", err)
 	}
 	return all, nil
 }
 
-// earlierContracts returns the service's former health contracts that a replay of past needs, each
-// with the second at which it was replaced.
-func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.History) (out []evaluate.PastContract, err error) {
-	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, name+".")
+// earlierContracts returns the health contracts that the service replaced during the replayed period
+// or its warm-up, oldest first.
+func (t *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
+	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
 	t.mu.Lock()
-	sealed := t.sealedAt
+	sealed := t.lastTickAt
 	t.mu.Unlock()
 	for _, p := range changes {
-		if p.Service != name || p.Kind != "contract" || len(p.Before) == 0 {
+		if p.Service != service || p.Kind != "contract" || len(p.OldContract) == 0 {
 			continue
 		}
-		c := eligibility.Default()
-		until := past.To - int64(sealed.Sub(p.At)/time.Second) // the first tick sealed after the change
-		if json.Unmarshal(p.Before, &c) != nil || until < past.From-warmupTicks {
+		c := eligibility.DefaultContract()
+		until := input.LastTick - int64(sealed.Sub(p.At)/time.Second) // the first tick sealed after the change
+		if json.Unmarshal(p.OldContract, &c) != nil || until < input.FirstTick-replayWarmupTicks {
 			continue
 		}
 		t.mu.Lock()
-		c = t.settings.adjust(name, c)
+		c = t.settings.adjustContract(service, c)
 		t.mu.Unlock()
-		out = append(out, evaluate.PastContract{Until: until, Contract: c})
+		out = append(out, evaluate.PastContract{ReplacedAt: until, Contract: c})
 	}
-	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.Until, b.Until) })
+	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.ReplacedAt, b.ReplacedAt) })
 	return out, nil
 }
 
-// replayMembers returns the instances that existed during the period that past covers, with their
-// initial states and later registry changes.
-func replayMembers(records []history.Record, registered []evaluate.Registration, past evaluate.History) (out []evaluate.InstanceHistory) {
+// instanceHistories returns the history of each instance that existed during the replayed period.
+func instanceHistories(records []history.Record, registered []evaluate.Registration, input evaluate.History) (out []evaluate.InstanceHistory) {
 	byHandle := map[uint32][]history.Record{}
 	for _, r := range records {
-		byHandle[r.Row.Handle] = append(byHandle[r.Row.Handle], r)
+		byHandle[r.Registration.Handle] = append(byHandle[r.Registration.Handle], r)
 	}
 	for _, e := range registered {
 		if len(byHandle[e.Handle]) == 0 { // no transitions
-			out = append(out, evaluate.InstanceHistory{Row: e.Instance, RegisteredAt: e.RegisteredAt})
+			out = append(out, evaluate.InstanceHistory{Instance: e.Instance, RegisteredAt: e.RegisteredAt})
 		}
 	}
 	for _, own := range byHandle {
-		if m, ok := replayMember(own, past); ok {
+		if m, ok := instanceHistory(own, input); ok {
 			out = append(out, m)
 		}
 	}
-	slices.SortFunc(out, func(a, b evaluate.InstanceHistory) int { return cmp.Compare(a.Row.Handle, b.Row.Handle) })
+	slices.SortFunc(out, func(a, b evaluate.InstanceHistory) int { return cmp.Compare(a.Instance.Handle, b.Instance.Handle) })
 	return out
 }
 
-// replayMember builds an instance's history from its recorded health changes. ok is false if the
-// instance exited before the period that past covers.
-func replayMember(transitions []history.Record, past evaluate.History) (m evaluate.InstanceHistory, ok bool) {
+// instanceHistory builds an instance's history from its recorded verdict changes. ok is false if the
+// instance exited before input.From.
+func instanceHistory(transitions []history.Record, input evaluate.History) (m evaluate.InstanceHistory, ok bool) {
 	first := transitions[0]
-	m.Row, m.RegisteredAt = first.Row, first.State.RegisteredAt
-	m.Row.Gone, m.Row.Terminating, m.Row.EverReady = false, false, false
+	m.Instance, m.RegisteredAt = first.Registration, first.State.RegisteredAt
+	m.Instance.Gone, m.Instance.Terminating, m.Instance.EverReady = false, false, false
 	for _, r := range transitions {
-		if r.Tick < past.From { // the last record before the window gives the initial state
-			m.Row, m.State, m.Facts = r.Row, &r.State, nil
+		if r.Tick < input.FirstTick { // the last record before the window gives the initial state
+			m.Instance, m.State, m.Snapshots = r.Registration, &r.State, nil
 			continue
 		}
-		m.Facts = append(m.Facts, evaluate.Fact{Tick: r.Tick, Row: r.Row, OperatorEjected: r.Rule == eligibility.OperatorEjected})
+		m.Snapshots = append(m.Snapshots, evaluate.InstanceSnapshot{Tick: r.Tick, Instance: r.Registration, OperatorEjected: r.Rule == eligibility.OperatorEjected})
 	}
-	if m.State != nil && m.Row.Gone && len(m.Facts) == 0 {
+	if m.State != nil && m.Instance.Gone && len(m.Snapshots) == 0 {
 		return m, false // exited before the window
 	}
-	if m.State == nil && m.RegisteredAt < past.From && len(past.Ticks) > 0 && m.RegisteredAt < past.Ticks[0].Number {
-		m.State = stateBefore(first, past.Ticks[0].Number-1)
-		m.Row.EverReady = m.State.Ready
+	if m.State == nil && m.RegisteredAt < input.FirstTick && len(input.Ticks) > 0 && m.RegisteredAt < input.Ticks[0].Number {
+		m.State = stateBefore(first, input.Ticks[0].Number-1)
+		m.Instance.EverReady = m.State.Ready
 	}
 	return m, true
 }
 
-// stateBefore approximates an instance's health state at second at, before the change recorded in r.
-func stateBefore(r history.Record, at int64) *eligibility.State {
-	s := &eligibility.State{RegisteredAt: r.State.RegisteredAt, EvaluatedAt: at, Verdict: r.From, Rule: r.FromRule, Since: at, Weight: 1000, Ready: r.FromRule != eligibility.Starting}
-	if r.From == eligibility.Ineligible {
+// stateBefore approximates an instance's health state at a tick that precedes the recorded change.
+func stateBefore(change history.Record, tick int64) *eligibility.State {
+	s := &eligibility.State{RegisteredAt: change.State.RegisteredAt, EvaluatedAt: tick, Verdict: change.From, Rule: change.FromRule, Since: tick, Weight: 1000, Ready: change.FromRule != eligibility.Starting}
+	if change.From == eligibility.Ineligible {
 		s.Weight = 0
 	}
 	return s
 }
 
-// countRetainedTicks returns how many seconds from past.From to past.To have recorded health data.
-func countRetainedTicks(past evaluate.History) (n int) {
-	for _, t := range past.Ticks {
-		if t.Number >= past.From && t.Number <= past.To {
+// countTicksWithEvidence counts the ticks from input.From to input.To whose evidence is available.
+func countTicksWithEvidence(input evaluate.History) (n int) {
+	for _, t := range input.Ticks {
+		if t.Number >= input.FirstTick && t.Number <= input.LastTick {
 			n++
 		}
 	}
 	return n
 }
 
-// countReproduced returns how many verdict changes were recorded in the period that past covers, and
-// how many of them also occur, at the same second, in base, a replay of that period.
-func countReproduced(base evaluate.ReplayResult, records []history.Record, past evaluate.History) (recorded, same int) {
+// countReproduced counts the verdict changes recorded from input.From to input.To, and how many of
+// them the replay reproduced at the same tick.
+func countReproduced(replay evaluate.ReplayResult, records []history.Record, input evaluate.History) (recorded, reproduced int) {
 	type change struct {
 		handle uint32
 		tick   int64
@@ -264,43 +262,43 @@ func countReproduced(base evaluate.ReplayResult, records []history.Record, past 
 		rule   eligibility.Rule
 	}
 	replayed := map[change]bool{}
-	for _, x := range base.Transitions {
+	for _, x := range replay.Transitions {
 		replayed[change{x.Handle, x.Tick, x.To, x.Rule}] = true
 	}
 	for _, r := range records {
-		if r.Tick < past.From || r.Tick > past.To {
+		if r.Tick < input.FirstTick || r.Tick > input.LastTick {
 			continue
 		}
 		recorded++
-		if replayed[change{r.Row.Handle, r.Tick, r.To, r.Rule}] {
-			same++
+		if replayed[change{r.Registration.Handle, r.Tick, r.To, r.Rule}] {
+			reproduced++
 		}
 	}
-	return recorded, same
+	return recorded, reproduced
 }
 
-// removals returns a replay's ejections for poor health. timeOf converts tick numbers to times.
-func removals(t evaluate.ReplayResult, timeOf func(int64) time.Time) (out []Removal) {
+// replayedEjections returns the ejections for poor health that occurred in a replay of evidence.
+func replayedEjections(t evaluate.ReplayResult, tickToTime func(int64) time.Time) (out []ReplayedEjection) {
 	for _, x := range t.Transitions {
 		if x.To == eligibility.Ineligible && x.From != eligibility.Ineligible && x.Rule.IsEvidenceBased() && x.Rule != eligibility.SelfReportedDraining {
-			out = append(out, Removal{Instance: x.Instance, At: timeOf(x.Tick), Rule: x.Rule, Reason: x.Explain().Reason})
+			out = append(out, ReplayedEjection{Instance: x.Instance, At: tickToTime(x.Tick), Rule: x.Rule, Reason: x.Explain().Reason})
 		}
 	}
 	return out
 }
 
-// same reports whether r and x eject the same instance at about the same time.
-func (r Removal) same(x Removal) bool {
+// sameEvent reports whether both ejections are of the same instance at about the same time.
+func (r ReplayedEjection) sameEvent(x ReplayedEjection) bool {
 	return r.Instance == x.Instance && r.At.Sub(x.At).Abs() <= sameEventTicks*time.Second
 }
 
-// trips returns the occasions on which the proposed contract left too few healthy instances in a
-// zone. It marks those that also occur in base, the replay of the current contract.
-func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (out []GuardTrip) {
-	for _, x := range proposed.Trips {
-		out = append(out, GuardTrip{
-			At: timeOf(x.Tick), Group: x.Group, Zone: x.Zone, InRotation: x.InRotation, Counted: x.Counted,
-			AlsoCurrent: slices.ContainsFunc(base.Trips, func(y evaluate.Trip) bool {
+// guardActivations lists when a proposed health contract would have activated the fraction guard, and
+// whether the current contract did too.
+func guardActivations(proposed, current evaluate.ReplayResult, tickToTime func(int64) time.Time) (out []GuardActivation) {
+	for _, x := range proposed.GuardActivations {
+		out = append(out, GuardActivation{
+			At: tickToTime(x.Tick), Group: x.Group, Zone: x.Zone, InRotation: x.InRotation, Counted: x.Counted,
+			UnderBothContracts: slices.ContainsFunc(current.GuardActivations, func(y evaluate.GuardActivation) bool {
 				return y.Group == x.Group && y.Zone == x.Zone && max(y.Tick-x.Tick, x.Tick-y.Tick) <= sameEventTicks
 			}),
 		})
@@ -308,14 +306,14 @@ func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (
 	return out
 }
 
-// tickClock returns a function that converts a tick (a numbered second) to a time for display. It
-// counts from the closest earlier record, or else back from now, which is the time of tick last.
-func tickClock(records []history.Record, last int64, now time.Time) func(tick int64) time.Time {
+// newTickToTime returns a function that estimates the wall-clock time of a tick, for display. It
+// counts from the closest earlier record, or back from the present if there is none.
+func newTickToTime(records []history.Record, currentTick int64, now time.Time) func(tick int64) time.Time {
 	return func(tick int64) time.Time {
 		i, _ := slices.BinarySearchFunc(records, tick+1, func(r history.Record, at int64) int { return cmp.Compare(r.Tick, at) })
 		if i > 0 && !records[i-1].At.IsZero() {
 			return records[i-1].At.Add(time.Duration(tick-records[i-1].Tick) * time.Second)
 		}
-		return now.Add(-time.Duration(last-tick) * time.Second)
+		return now.Add(-time.Duration(currentTick-tick) * time.Second)
 	}
 }

@@ -18,9 +18,9 @@ import (
 // requests, by instance.
 func (l *runningEngine) reportTraffic(n int, failing map[string]uint32) {
 	const per = 20
-	var reporters []*Reporter
+	var reporters []*ClientReporter
 	for i := range 3 {
-		reporters = append(reporters, l.Reporter(fmt.Sprint("gateway/", i)))
+		reporters = append(reporters, l.NewClientReporter(fmt.Sprint("gateway/", i)))
 	}
 	for range n {
 		time.Sleep(time.Second)
@@ -74,23 +74,23 @@ func TestReplay_CurrentContractReproducesHistory(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
 			for _, since := range []time.Duration{time.Hour, 100 * time.Second, 50 * time.Second} {
-				got := l.mustReplay(t, eligibility.Default(), since)
-				if got.Recorded == 0 || got.Reproduced != got.Recorded || got.Lost != 0 {
-					t.Errorf("over %s: %d of %d recorded changes are reproduced, %d of %d s lost", since, got.Reproduced, got.Recorded, got.Lost, got.Seconds)
+				got := l.mustReplay(t, eligibility.DefaultContract(), since)
+				if got.RecordedChanges == 0 || got.ReproducedChanges != got.RecordedChanges || got.MissingSeconds != 0 {
+					t.Errorf("over %s: %d of %d recorded changes are reproduced, %d of %d s lost", since, got.ReproducedChanges, got.RecordedChanges, got.MissingSeconds, got.Seconds)
 				}
-				if got.HasRegressions() || len(got.AvoidedRemovals) != 0 {
+				if got.HasRegressions() || len(got.AvoidedEjections) != 0 {
 					t.Errorf("over %s: current contract differs from itself: %+v", since, got)
 				}
 			}
-			got := l.mustReplay(t, eligibility.Default(), time.Hour)
+			got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour)
 			var removed []string
-			for _, x := range got.Removals {
+			for _, x := range got.Ejections {
 				removed = append(removed, x.Instance+" "+x.Rule.String())
 			}
 			if fmt.Sprint(removed) != "[i1 failing-requests i2 self-reported-unready]" {
 				t.Errorf("removals = %v, want i1 and i2", removed)
 			}
-			for _, x := range got.Removals { // times must match the history
+			for _, x := range got.Ejections { // times must match the history
 				for _, h := range r.history() {
 					if h.Instance == x.Instance && h.Rule == x.Rule && h.To == eligibility.Ineligible && !h.At.Equal(x.At) {
 						t.Errorf("%s was ejected at %s, but the replay reports %s", x.Instance, h.At, x.At)
@@ -108,13 +108,13 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10 * time.Second)
 		r.hosts.set("i2", fleet.InstanceStarting) // for longer than the replay's warm-up
-		time.Sleep((warmupTicks + 100) * time.Second)
+		time.Sleep((replayWarmupTicks + 100) * time.Second)
 		r.hosts.set("i2", fleet.InstanceLive)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		got := l.mustReplay(t, eligibility.Default(), 60*time.Second)
-		if got.Recorded != 1 || got.Reproduced != 1 || len(got.Removals) != 0 {
-			t.Errorf("Reproduced = %d, Removals = %+v, want 1 and none", got.Reproduced, got.Removals)
+		got := l.mustReplay(t, eligibility.DefaultContract(), 60*time.Second)
+		if got.RecordedChanges != 1 || got.ReproducedChanges != 1 || len(got.Ejections) != 0 {
+			t.Errorf("Reproduced = %d, Removals = %+v, want 1 and none", got.ReproducedChanges, got.Ejections)
 		}
 	})
 }
@@ -122,25 +122,25 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 func TestReplay_ExtraRemovalIsRegression(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
-			c := eligibility.Default()
+			c := eligibility.DefaultContract()
 			c.ErrorRateThreshold, c.DegradedThreshold, c.RecoveryThreshold, c.OutlierMargin = 60, 60, 50, 50 // i3 has 15% errors
 			got := l.mustReplay(t, c, time.Hour)
 			if !got.HasRegressions() {
 				t.Fatalf("no regression reported: %+v", got)
 			}
-			var i3 *Removal
-			for i, x := range got.Removals {
+			var i3 *ReplayedEjection
+			for i, x := range got.Ejections {
 				if x.Instance == "i3" {
-					i3 = &got.Removals[i]
+					i3 = &got.Ejections[i]
 				}
 			}
-			if i3 == nil || i3.AlsoCurrent || i3.Rule != eligibility.FailingRequests || i3.Reason == "" || i3.At.IsZero() {
-				t.Errorf("removals = %+v, want i3 with its time, rule and reason", got.Removals)
+			if i3 == nil || i3.UnderBothContracts || i3.Rule != eligibility.FailingRequests || i3.Reason == "" || i3.At.IsZero() {
+				t.Errorf("removals = %+v, want i3 with its time, rule and reason", got.Ejections)
 			}
-			lenient := eligibility.Default()
+			lenient := eligibility.DefaultContract()
 			lenient.ErrorRateThreshold, lenient.DegradedThreshold = 999, 900
-			if got := l.mustReplay(t, lenient, time.Hour); got.HasRegressions() || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {
-				t.Errorf("lenient contract: HasRegressions = %t, AvoidedRemovals = %+v, want false and i1", got.HasRegressions(), got.AvoidedRemovals)
+			if got := l.mustReplay(t, lenient, time.Hour); got.HasRegressions() || len(got.AvoidedEjections) != 1 || got.AvoidedEjections[0].Instance != "i1" {
+				t.Errorf("lenient contract: HasRegressions = %t, AvoidedRemovals = %+v, want false and i1", got.HasRegressions(), got.AvoidedEjections)
 			}
 		})
 	})
@@ -156,11 +156,11 @@ func TestReplay_GuardTripIsRegression(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		got := l.mustReplay(t, failWhenStaleContract(), time.Hour)
-		if !got.HasRegressions() || len(got.Trips) != 1 || got.Trips[0].Counted != 4 || got.Trips[0].InRotation >= 2 || got.Trips[0].AlsoCurrent {
-			t.Errorf("trips = %+v, want one new trip", got.Trips)
+		if !got.HasRegressions() || len(got.GuardActivations) != 1 || got.GuardActivations[0].Counted != 4 || got.GuardActivations[0].InRotation >= 2 || got.GuardActivations[0].UnderBothContracts {
+			t.Errorf("trips = %+v, want one new trip", got.GuardActivations)
 		}
-		if got := l.mustReplay(t, eligibility.Default(), time.Hour); got.HasRegressions() || len(got.Trips) != 0 {
-			t.Errorf("trips under the current contract = %+v, want none", got.Trips)
+		if got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour); got.HasRegressions() || len(got.GuardActivations) != 0 {
+			t.Errorf("trips under the current contract = %+v, want none", got.GuardActivations)
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
 			r.bucket.setBroken(true)
-			if _, err := l.ReplayContract(context.Background(), "s", eligibility.Default(), time.Hour); err != nil {
+			if _, err := l.ReplayContract(context.Background(), "s", eligibility.DefaultContract(), time.Hour); err != nil {
 				t.Fatalf("cannot replay unarchived evidence: %v", err)
 			}
 			r.bucket.setBroken(false)
@@ -177,20 +177,20 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 			if err := r.bucket.Delete(context.Background(), names[1]); err != nil {
 				t.Fatal(err)
 			}
-			if got := l.mustReplay(t, eligibility.Default(), time.Hour); got.Lost != 30 {
-				t.Errorf("Lost = %d, want 30", got.Lost)
+			if got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour); got.MissingSeconds != 30 {
+				t.Errorf("Lost = %d, want 30", got.MissingSeconds)
 			} else if reason := got.Inconclusive(); reason != "" {
 				t.Errorf("inconclusive with only 30s of %ds lost: %s", got.Seconds, reason)
 			}
-			whole := l.mustReplay(t, eligibility.Default(), time.Hour)
+			whole := l.mustReplay(t, eligibility.DefaultContract(), time.Hour)
 			for _, name := range names[:len(names)-1] { // including the segment that starts the window
 				if err := r.bucket.Delete(context.Background(), name); err != nil {
 					t.Fatal(err)
 				}
 			}
-			got := l.mustReplay(t, eligibility.Default(), time.Hour)
-			if got.Seconds != whole.Seconds || 2*got.Lost < got.Seconds || got.Inconclusive() == "" {
-				t.Errorf("lost %ds of %ds, Inconclusive = %q, want a mostly lost, inconclusive replay", got.Lost, got.Seconds, got.Inconclusive())
+			got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour)
+			if got.Seconds != whole.Seconds || 2*got.MissingSeconds < got.Seconds || got.Inconclusive() == "" {
+				t.Errorf("lost %ds of %ds, Inconclusive = %q, want a mostly lost, inconclusive replay", got.MissingSeconds, got.Seconds, got.Inconclusive())
 			}
 		})
 	})
@@ -200,10 +200,10 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 func (r *fixture) replaceContract(old, next eligibility.Contract) {
 	r.t.Helper()
 	r.applied++
-	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", Before: encode(old)}
-	_, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
-		{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: encode(next)},
-		{Key: store.Key{Kind: history.KindPolicyChange, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: encode(change)},
+	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", OldContract: mustMarshalJSON(old)}
+	_, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
+		{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: mustMarshalJSON(next)},
+		{Key: store.Key{Kind: history.KindPolicyChange, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: mustMarshalJSON(change)},
 	}})
 	if err != nil {
 		r.t.Fatal(err)
@@ -218,9 +218,9 @@ func TestReplay_AcrossContractChanges(t *testing.T) {
 		l.reportTraffic(40, nil)
 		l.reportTraffic(60, map[string]uint32{"i1": 4}) // 20% errors: degraded
 		time.Sleep(500 * time.Millisecond)
-		lower := eligibility.Default()
+		lower := eligibility.DefaultContract()
 		lower.ErrorRateThreshold, lower.DegradedThreshold = 150, 120
-		r.replaceContract(eligibility.Default(), lower)
+		r.replaceContract(eligibility.DefaultContract(), lower)
 		l.reportTraffic(60, map[string]uint32{"i1": 4}) // ejected under the lower threshold
 		middle := lower
 		middle.RecoveryPeriod = 20
@@ -237,12 +237,12 @@ func TestReplay_AcrossContractChanges(t *testing.T) {
 			t.Fatal("stricter contract ejected no instance")
 		}
 		got := l.mustReplay(t, middle, time.Hour)
-		if got.Recorded == 0 || got.Reproduced != got.Recorded {
-			t.Errorf("%d of %d recorded changes are reproduced", got.Reproduced, got.Recorded)
+		if got.RecordedChanges == 0 || got.ReproducedChanges != got.RecordedChanges {
+			t.Errorf("%d of %d recorded changes are reproduced", got.ReproducedChanges, got.RecordedChanges)
 		}
-		mild := l.mustReplay(t, eligibility.Default(), time.Hour)
-		if mild.Reproduced != mild.Recorded || len(mild.Removals) != 0 || len(mild.AvoidedRemovals) != out {
-			t.Errorf("original contract: %d of %d reproduced, removals %v, avoided %v", mild.Reproduced, mild.Recorded, mild.Removals, mild.AvoidedRemovals)
+		mild := l.mustReplay(t, eligibility.DefaultContract(), time.Hour)
+		if mild.ReproducedChanges != mild.RecordedChanges || len(mild.Ejections) != 0 || len(mild.AvoidedEjections) != out {
+			t.Errorf("original contract: %d of %d reproduced, removals %v, avoided %v", mild.ReproducedChanges, mild.RecordedChanges, mild.Ejections, mild.AvoidedEjections)
 		}
 	})
 }
@@ -264,10 +264,10 @@ func TestReplay_ReportsAvoidedRemovals(t *testing.T) {
 		calls(30, nil)
 		calls(20, map[string]uint32{"i1": 10})
 		synctest.Wait()
-		c := eligibility.Default()
+		c := eligibility.DefaultContract()
 		c.MinWeightOnErrors = 500
 		got := l.mustReplay(t, c, time.Hour)
-		if len(got.Removals) != 0 || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {
+		if len(got.Ejections) != 0 || len(got.AvoidedEjections) != 1 || got.AvoidedEjections[0].Instance != "i1" {
 			t.Errorf("replay = %+v, want only an avoided removal of i1", got)
 		}
 	})

@@ -57,7 +57,7 @@ func (r *fixture) startUnrouted(views output) (*Engine, *routingLeader, func()) 
 
 func (r *fixture) run(l Leader, views output) (*Engine, func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
-	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views, Acks: views}), make(chan struct{})
+	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: views, Acks: views}), make(chan struct{})
 	go func() {
 		defer close(done)
 		p.Run(ctx, l, l)
@@ -82,7 +82,7 @@ func TestPublish_NoEmptyViewDuringFirstDeploy(t *testing.T) {
 			t.Errorf("ViewReflects(future commit) must be false with a reason; reason = %q", reason)
 		}
 		l.setRoutes(routeTo("s-00001"))
-		time.Sleep(2 * urgentWindow)
+		time.Sleep(2 * urgentPublishInterval)
 		synctest.Wait()
 		if got := fmt.Sprint(c.picks()); got != "[i1]" || c.versions != 1 || c.last.Empty {
 			t.Errorf("picks = %s, want [i1] in the first view; view = %+v", got, c.last)
@@ -119,7 +119,7 @@ func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
 		l.setRoutes(routeTo("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		l.setRoutes(routeTo("s-00002"))
-		time.Sleep(2 * urgentWindow)
+		time.Sleep(2 * urgentPublishInterval)
 		synctest.Wait()
 		if _, reflects := p.ViewReflects("s", 3); !reflects || fmt.Sprint(c.picks()) != "[j1]" {
 			t.Errorf("view does not reflect the route; picks = %s, want [j1]", c.picks())
@@ -127,7 +127,7 @@ func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
 		c.saturate(true)
 		time.Sleep(20 * time.Second)
 		l.setRoutes(routeTo("s-00001"))
-		time.Sleep(2 * urgentWindow)
+		time.Sleep(2 * urgentPublishInterval)
 		synctest.Wait()
 		if reason, reflects := p.ViewReflects("s", 4); reflects || fmt.Sprint(c.picks()) != "[j1]" {
 			t.Errorf("while shedding: picks = %s (%s), want [j1]", c.picks(), reason)
@@ -148,7 +148,7 @@ func TestPublish_BatchesRapidRouteChanges(t *testing.T) {
 		l.setRoutes(routeTo("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		reflects := func(commit uint64) bool {
-			time.Sleep(routeWindow / 4)
+			time.Sleep(routePublishInterval / 4)
 			synctest.Wait()
 			_, reflects := p.ViewReflects("s", commit)
 			return reflects
@@ -167,7 +167,7 @@ func TestPublish_BatchesRapidRouteChanges(t *testing.T) {
 		if reflects(4) {
 			t.Error("second route change was not batched")
 		}
-		time.Sleep(routeWindow)
+		time.Sleep(routePublishInterval)
 		if !reflects(4) {
 			t.Error("second route change was not published after the window")
 		}
@@ -186,7 +186,7 @@ func TestFailover_PublishesWithdrawalOfLastInstance(t *testing.T) {
 		defer l.stop()
 		synctest.Wait()
 		l.Withdraw("s", []string{"i1"})
-		time.Sleep(2 * urgentWindow)
+		time.Sleep(2 * urgentPublishInterval)
 		synctest.Wait()
 		if e, named := c.last.Endpoint("i1"); named || c.last.Version.Epoch != 2 || c.last.Empty {
 			t.Errorf("view = %+v with endpoint %+v, want epoch 2, no i1 and Empty unset", c.last, e)

@@ -23,7 +23,7 @@ func TestUnreachableHost_EjectionNeedsOtherEvidence(t *testing.T) {
 		defer l.stop()
 		time.Sleep(2 * time.Second)
 		one, two := r.newProber(l, "p1"), r.newProber(l, "p2")
-		probe := func(n int, except map[string]eligibility.Result) {
+		probe := func(n int, except map[string]eligibility.ProbeResult) {
 			for range n {
 				time.Sleep(time.Second)
 				one.reportAll(eligibility.Good, except)
@@ -37,12 +37,12 @@ func TestUnreachableHost_EjectionNeedsOtherEvidence(t *testing.T) {
 		if n := l.View("s").InRotation(); n != 6 {
 			t.Errorf("%d in rotation with passing probes, want 6", n)
 		}
-		probe(10, map[string]eligibility.Result{"i1": eligibility.Refused})
+		probe(10, map[string]eligibility.ProbeResult{"i1": eligibility.Refused})
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() || l.View("s").InRotation() != 5 {
 			t.Errorf("verdicts = %s, want only i1 ejected", l.verdicts())
 		}
-		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
+		a, b := l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")
 		for n := range uint64(3) {
 			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
 			a.Submit(n+1, seen)
@@ -93,7 +93,7 @@ func TestFailover_VersionsAndTicksAreMonotonic(t *testing.T) {
 				t.Errorf("version went from %s to %s with the clock set back by %s", last, v, back)
 			}
 			last = v
-			l.inspect(func(x *term) {
+			l.inspect(func(x *leaderState) {
 				if now := x.eval.Now(); now <= tick {
 					t.Errorf("tick went from %d to %d", tick, now)
 				} else {
@@ -142,10 +142,10 @@ func TestDecideGuard_SelectsByGroupAndZone(t *testing.T) {
 			r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
-		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
-			t.Error("DecideGuard succeeded for a zone without a trip")
+		if _, err := l.DecideEjections(context.Background(), "s", EjectionDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
+			t.Error("DecideEjections succeeded for a zone without a trip")
 		}
-		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
+		if _, err := l.DecideEjections(context.Background(), "s", EjectionDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
 			t.Error(err)
 		}
 	})

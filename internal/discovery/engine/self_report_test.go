@@ -25,7 +25,7 @@ func (h *fakeHost) reportDependency(id, dependency string, degraded int) {
 }
 
 func contractWith(all ...eligibility.Dependency) eligibility.Contract {
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	c.Dependencies = all
 	return c
 }
@@ -34,9 +34,9 @@ func TestSelfReport_DependencyEffectFollowsContract(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		own := false
 		r.setContract(contractWith(
-			eligibility.Dependency{Name: "cache", Effect: eligibility.Informational},
+			eligibility.Dependency{Name: "cache", Effect: eligibility.EffectInformational},
 			eligibility.Dependency{Name: "database"},
-			eligibility.Dependency{Name: "disk", Effect: eligibility.Unready, Shared: &own},
+			eligibility.Dependency{Name: "disk", Effect: eligibility.EffectUnready, Shared: &own},
 		))
 		r.hosts.run(5)
 		l := r.startLeader()
@@ -153,7 +153,7 @@ func TestSelfReport_FromOtherHostIsDiscarded(t *testing.T) {
 		defer l.stop()
 		time.Sleep(30 * time.Second)
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving")
-		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n < 20 {
+		if n := l.currentLeaderState().ingest.Discarded()[evidence.IdentityMismatch]; n < 20 {
 			t.Errorf("%d reports discarded, want at least 20", n)
 		}
 		all, _ := l.InstanceStatuses("s")
@@ -178,14 +178,14 @@ func TestReplay_MatchesDependenciesByName(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
 		unready := func(name string) eligibility.Contract {
-			return contractWith(eligibility.Dependency{Name: name, Effect: eligibility.Unready, Shared: &own})
+			return contractWith(eligibility.Dependency{Name: name, Effect: eligibility.EffectUnready, Shared: &own})
 		}
-		if got := l.mustReplay(t, unready("database"), time.Hour); len(got.Removals) != 1 || got.Removals[0].Instance != "i1" {
-			t.Errorf("removals = %+v, want i1", got.Removals)
+		if got := l.mustReplay(t, unready("database"), time.Hour); len(got.Ejections) != 1 || got.Ejections[0].Instance != "i1" {
+			t.Errorf("removals = %+v, want i1", got.Ejections)
 		}
 		for _, name := range []string{"cache", "moon"} {
-			if got := l.mustReplay(t, unready(name), time.Hour); len(got.Removals) != 0 {
-				t.Errorf("dependency %s: removals = %+v, want none", name, got.Removals)
+			if got := l.mustReplay(t, unready(name), time.Hour); len(got.Ejections) != 0 {
+				t.Errorf("dependency %s: removals = %+v, want none", name, got.Ejections)
 			}
 		}
 	})

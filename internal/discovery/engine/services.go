@@ -12,7 +12,7 @@ type serviceState struct {
 	route        routetable.Route
 	routed       bool     // the controller publishes a route
 	routePending bool     // the view does not reflect the latest route or planned stop yet
-	revisions    []string // in the view of a service without a deployment
+	revisions    []string // revision labels of the instances; set only if Fairlead does not deploy them
 	errors       errorRate
 }
 
@@ -27,14 +27,14 @@ func (m serviceMap) get(name string) *serviceState {
 }
 
 // applySettings passes a service's contract and policy to the evaluator.
-func (t *term) applySettings(name string) {
+func (t *leaderState) applySettings(name string) {
 	t.services[name] = t.services.get(name)
-	t.eval.SetService(name, t.settings.effective(name), t.settings.policy(name).Guard.Policy())
+	t.eval.SetService(name, t.settings.effectiveContract(name), t.settings.policy(name).Guard.Policy())
 	t.eval.SetAttributes(name, t.settings.policy(name).Attributes())
 }
 
 // reconfigure applies changed settings to a service and its instances.
-func (t *term) reconfigure(name string) {
+func (t *leaderState) reconfigure(name string) {
 	t.applySettings(name)
 	for _, x := range t.reg.ByService(name) {
 		t.trackInstance(x)
@@ -43,26 +43,26 @@ func (t *term) reconfigure(name string) {
 }
 
 // syncRoutes passes the leader's current epoch and latest routes on to the code that builds views.
-func (t *term) syncRoutes() {
+func (t *leaderState) syncRoutes() {
 	if e := t.leader.Epoch(); e != t.eval.Epoch {
-		t.engine.cfg.Views.Begin(e)
+		t.engine.cfg.Publisher.BeginTerm(e)
 		for _, v := range t.eval.SetEpoch(e) {
-			t.engine.cfg.Views.Publish(v, viewdiff.Adds)
+			t.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
 		}
 	}
 	all, at := t.leader.Routes()
-	if at == t.publisher.routesAt {
+	if at == t.publisher.routesSequence {
 		return
 	}
-	t.publisher.routesAt = at
+	t.publisher.routesSequence = at
 	routed := map[string]bool{} // by service
 	for _, r := range all {
 		if routed[r.Service] = true; t.services[r.Service] == nil {
 			t.applySettings(r.Service)
 		}
-		t.eval.SetEvicted(r.Service, t.leader.Evicted(r.Service))
+		t.eval.SetEvicted(r.Service, t.leader.HasInstancesOnExcludedHosts(r.Service))
 		s := t.services[r.Service]
-		if old := s.route; s.routed && routetable.SamePlan(old, r) && slices.Equal(old.Revoked, r.Revoked) {
+		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 			continue
 		}
 		s.route, s.routed, s.routePending = r, true, true
@@ -79,23 +79,24 @@ func (t *term) syncRoutes() {
 
 // forgetServices drops services that have neither a route nor an instance. Instances can outlive the
 // route, and some services never have one.
-func (t *term) forgetServices() {
+func (t *leaderState) forgetServices() {
 	for name, s := range t.services {
 		if !s.routed && len(t.reg.ByService(name)) == 0 {
 			t.eval.RemoveService(name)
-			t.engine.cfg.Views.Forget(name)
+			t.engine.cfg.Publisher.Forget(name)
 			delete(t.services, name)
 			t.alerts.forget(name)
 			t.publisher.pending.Done(name)
-			t.detection.forget(name)
-			t.guards.set(name, nil)
+			t.latency.forget(name)
+			t.guards.setZones(name, nil)
 		}
 	}
 }
 
-// routeUndeployed gives each service without a deployment a route to all its revisions.
-func (t *term) routeUndeployed() {
-	for name, revisions := range t.inventory.Undeployed() {
+// routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
+// self-registered or static endpoints. Each route covers all of the service's instances.
+func (t *leaderState) routeExternalServices() {
+	for name, revisions := range t.inventory.ExternalServices() {
 		if s := t.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions
 			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}

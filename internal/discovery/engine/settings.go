@@ -15,43 +15,43 @@ import (
 type settings struct {
 	contracts map[string]eligibility.Contract
 	policies  map[string]policy.Policy
-	readAt    uint64 // store sequence
+	sequence  uint64 // store sequence at which the settings were read
 
 	outcomesOnly func(service string) bool // whether request results are the only health signal
 	canProbe     func() bool               // whether any prober is registered
 }
 
-// readSettings reloads the settings if they have changed. It returns false if the store fails.
-// Only the tick loop writes settings, so it can read them without the lock.
-func (t *term) readSettings(ctx context.Context) bool {
-	old, at := t.settings, t.leader.Sequence(KindContract, KindPolicy)
-	if at == old.readAt && at != 0 {
+// reloadSettings reads the health contracts and policies if they have changed. It returns false if
+// the store fails. Only the tick loop may call it, because it reads t.settings without the lock.
+func (t *leaderState) reloadSettings(ctx context.Context) bool {
+	old, at := t.settings, t.leader.LastChange(KindContract, KindPolicy)
+	if at == old.sequence && at != 0 {
 		return true
 	}
-	contracts, ok := readDeclared(ctx, t.engine.cfg, KindContract, eligibility.Default, nil)
+	contracts, ok := loadSettingsOfKind(ctx, t.engine.cfg, KindContract, eligibility.DefaultContract, nil)
 	if !ok {
 		return false
 	}
 	// An invalid policy must not fall back to the default, which allows every caller.
-	policies, ok := readDeclared(ctx, t.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
+	policies, ok := loadSettingsOfKind(ctx, t.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
 	if !ok {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.settings.contracts, t.settings.policies, t.settings.readAt = contracts, policies, at
-	for name := range t.services {
-		if !reflect.DeepEqual(old.contracts[name], contracts[name]) ||
-			!reflect.DeepEqual(old.policies[name], policies[name]) {
-			t.reconfigure(name)
+	t.settings.contracts, t.settings.policies, t.settings.sequence = contracts, policies, at
+	for service := range t.services {
+		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
+			!reflect.DeepEqual(old.policies[service], policies[service]) {
+			t.reconfigure(service)
 		}
 	}
 	return true
 }
 
-// readDeclared decodes the stored documents of a kind, by name, with defaults for omitted fields. An
-// invalid one is replaced by its entry in fallback, if any. It returns false if the store fails.
-func readDeclared[T interface{ Validate() error }](
+// loadSettingsOfKind reads every service's health contract or policy, keyed by service. An invalid
+// document is replaced by its entry in fallback, if any. It returns false if the store fails.
+func loadSettingsOfKind[T interface{ Validate() error }](
 	ctx context.Context, cfg Config, kind string, defaults func() T, fallback map[string]T,
 ) (map[string]T, bool) {
 	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kind})
@@ -70,7 +70,7 @@ func readDeclared[T interface{ Validate() error }](
 			out[d.Name] = x
 			continue
 		}
-		cfg.Logger.Warn("ignoring invalid settings", "kind", kind, "service", d.Name, "error", err)
+		cfg.Logger.Warn("ignoring a service's invalid health contract or policy", "kind", kind, "service", d.Name, "error", err)
 		if old, ok := fallback[d.Name]; ok {
 			out[d.Name] = old
 		}
@@ -78,37 +78,38 @@ func readDeclared[T interface{ Validate() error }](
 	return out, true
 }
 
-func (s *settings) policy(name string) policy.Policy {
-	if p, ok := s.policies[name]; ok {
+func (s *settings) policy(service string) policy.Policy {
+	if p, ok := s.policies[service]; ok {
 		return p
 	}
 	return policy.DefaultPolicy()
 }
 
-// declared returns a service's health contract, without the signals its instances cannot supply.
-func (s *settings) declared(name string) eligibility.Contract {
-	c, ok := s.contracts[name]
+// baseContract returns a service's stored health contract, or the default. For static endpoints, the
+// result enables only request outcomes.
+func (s *settings) baseContract(service string) eligibility.Contract {
+	c, ok := s.contracts[service]
 	if !ok {
-		c = eligibility.Default()
+		c = eligibility.DefaultContract()
 	}
-	if s.outcomesOnly(name) {
+	if s.outcomesOnly(service) {
 		c.Profile = eligibility.Profile{Outcomes: true}
 	}
 	return c
 }
 
-// effective returns a service's health contract, adjusted for its policy and the available probers.
-func (s *settings) effective(name string) eligibility.Contract {
-	return s.adjust(name, s.declared(name))
+// effectiveContract returns a service's health contract, adjusted for its policy and the available probers.
+func (s *settings) effectiveContract(service string) eligibility.Contract {
+	return s.adjustContract(service, s.baseContract(service))
 }
 
-// adjust returns contract c with the slow start settings from the service's policy. If no prober is
-// registered, the result relies on self-reports instead of probes.
-func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contract {
+// adjustContract returns the contract with the slow start settings from the service's policy. It
+// disables probes if no prober is registered and self-reports can replace them.
+func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil
 	}
-	if r := s.policy(name).Ramp; r != nil {
+	if r := s.policy(service).Ramp; r != nil {
 		c.Ramp, c.Steps = r.Seconds, nil
 		for _, x := range r.Steps {
 			c.Steps = append(c.Steps, eligibility.Permille(x*1000+0.5))
@@ -117,14 +118,14 @@ func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contr
 	return c
 }
 
-// Policy returns a service's current policy. It returns false if this replica is not the leader or is
-// still rebuilding.
-func (e *Engine) Policy(name string) (out policy.Policy, leading bool) {
-	leading = e.withTerm(func(t *term) { out = t.settings.policy(name) })
+// Policy returns a service's current policy. leading is false unless this replica is the active
+// leader.
+func (e *Engine) Policy(service string) (out policy.Policy, leading bool) {
+	leading = e.withLeaderState(func(t *leaderState) { out = t.settings.policy(service) })
 	return out, leading
 }
 
-func encode(x any) []byte {
+func mustMarshalJSON(x any) []byte {
 	b, err := json.Marshal(x)
 	if err != nil { // unreachable: all stored types are encodable
 		panic("discovery: cannot encode a store document: " + err.Error())

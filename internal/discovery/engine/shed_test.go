@@ -40,10 +40,10 @@ func newFakeClient(t *testing.T) *fakeClient {
 	return &fakeClient{t: t, started: time.Now(), removedAt: map[string]time.Duration{}, addedAt: map[string]time.Duration{}}
 }
 
-func (c *fakeClient) Begin(view.Epoch)                    {}
-func (c *fakeClient) Forget(string)                       {}
-func (c *fakeClient) End()                                {}
-func (c *fakeClient) MissedObjectives() map[string]string { return nil }
+func (c *fakeClient) BeginTerm(view.Epoch)                        {}
+func (c *fakeClient) Forget(string)                               {}
+func (c *fakeClient) EndTerm()                                    {}
+func (c *fakeClient) SlowPropagationByService() map[string]string { return nil }
 
 func (c *fakeClient) StaleCallers(_ string, instances []string) (p routing.StaleCallers) {
 	c.mu.Lock()
@@ -59,7 +59,7 @@ func (c *fakeClient) StaleCallers(_ string, instances []string) (p routing.Stale
 	return p
 }
 
-func (c *fakeClient) Load() slo.Load {
+func (c *fakeClient) SampleLoad() slo.Load {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.load
@@ -209,7 +209,7 @@ func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {
 				l, done := &switchingLeader{fakeLeader: first.fake}, make(chan struct{})
 				go func() {
 					defer close(done)
-					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: c, Acks: c}).Run(ctx, l, l)
+					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: c, Acks: c}).Run(ctx, l, l)
 				}()
 				defer func() { <-done }()
 				defer end()

@@ -23,10 +23,10 @@ func (l *runningEngine) differences() string {
 	sources, differences, observing := l.DiffSources()
 	var out []string
 	for _, s := range sources {
-		out = append(out, fmt.Sprintf("%s %s: %d listed, %d registered, reachable %t", s.Source, s.Name, s.Listed, s.Registered, s.Current()))
+		out = append(out, fmt.Sprintf("%s %s: %d listed, %d registered, reachable %t", s.Source, s.Scope, s.Listed, s.Registered, s.IsFresh()))
 	}
 	for _, d := range differences {
-		out = append(out, fmt.Sprintf("%s %s %s: %s %s", d.Name, d.Instance, d.Kind, d.SourceValue, d.RegistryValue))
+		out = append(out, fmt.Sprintf("%s %s %s: %s %s", d.Scope, d.Instance, d.Kind, d.SourceValue, d.RegistryValue))
 	}
 	if !observing {
 		out = append(out, "not observing")
@@ -65,9 +65,9 @@ a i9 unregistered: live -`)
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[:1] }) // a large unexplained removal
 		time.Sleep(time.Second)
 		expect("host a: 1 listed, 3 registered, reachable true\na i4 unconfirmed: - registered\na i9 unconfirmed: - registered")
-		l.inspect(func(x *term) {
-			if x.inventory.UnconfirmedTotal() != 2 {
-				t.Errorf("UnconfirmedTotal = %d, want 2", x.inventory.UnconfirmedTotal())
+		l.inspect(func(x *leaderState) {
+			if x.inventory.DeferredRemovals() != 2 {
+				t.Errorf("DeferredRemovals = %d, want 2", x.inventory.DeferredRemovals())
 			}
 		})
 		r.hosts.edit(func() { r.hosts.sinceLastSeen = inventory.DefaultMaxLag })
@@ -105,7 +105,7 @@ func TestQuarantines_ListCauses(t *testing.T) {
 			time.Sleep(40 * time.Second)
 		}
 		synctest.Wait()
-		all := history.Quarantines(r.history())
+		all := history.FindQuarantines(r.history())
 		if len(all) != 1 || all[0].Instance != "i2" || all[0].Seconds != 60 {
 			t.Fatalf("quarantines = %+v, want i2 for 60s", all)
 		}
@@ -116,7 +116,7 @@ func TestQuarantines_ListCauses(t *testing.T) {
 		if d := cmp.Diff("eligible → ineligible, ineligible → eligible, eligible → ineligible, ineligible → eligible, eligible → ineligible", strings.Join(rules, ", ")); d != "" {
 			t.Error(d)
 		}
-		l.inspect(func(x *term) {
+		l.inspect(func(x *leaderState) {
 			if changes, quarantined := x.eval.Flapping("s"); quarantined != 1 || changes != 0 {
 				t.Errorf("Flapping = %d, %d, want 0, 1", changes, quarantined)
 			}
@@ -128,7 +128,7 @@ func TestQuarantines_ListCauses(t *testing.T) {
 			r.hosts.set("i2", fleet.InstanceLive)
 		}
 		synctest.Wait()
-		all = history.Quarantines(r.history())
+		all = history.FindQuarantines(r.history())
 		if len(all) != 2 || all[0].Seconds != 120 || len(all[0].Causes) != 5 || !all[0].At.After(all[1].At) { // the flap count was reset
 			t.Errorf("quarantines = %+v, want a second of 120s with 5 causes", all)
 		}
@@ -196,7 +196,7 @@ func TestDiffSources_LeaseAndStatic(t *testing.T) {
 		if got := l.differences(); !strings.HasPrefix(got, "lease caller/x: 0 listed, 2 registered, reachable false\n") {
 			t.Errorf("differences after all leases expired:\n%s", got)
 		}
-		l.inspect(func(x *term) {
+		l.inspect(func(x *leaderState) {
 			e1, _ := x.reg.Get("e1")
 			e1.Address = "elsewhere:443"
 			x.reg.Put(e1)

@@ -26,7 +26,7 @@ func (f *simFleet) partitionAll() {
 
 func TestIngestOutage_OverruledProbesDoNotEject(t *testing.T) {
 	withFewTargets(t, func(f *simFleet, blockProbers func()) {
-		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		blockProbers()
 		f.reportTraffic(r, &number, 20, 30, nil)
@@ -59,7 +59,7 @@ func TestFailover_KeepsVerdictsUntilEvidenceIsStale(t *testing.T) {
 		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
-		r.corruptSegments(60 / evidence.FlushEvery)
+		r.corruptSegments(60 / evidence.TicksPerFlush)
 		r.hosts.edit(func() { r.hosts.sinceLastSeen = time.Minute })
 		second := r.startLeader()
 		defer second.stop()

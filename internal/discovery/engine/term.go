@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -27,72 +28,72 @@ import (
 )
 
 const (
-	// bucketResponseTimeout limits the first bucket query. If it expires, the term starts from the
-	// recorded verdicts alone.
+	// bucketResponseTimeout limits a new leader's first query to object storage. If it expires, the
+	// leader starts from the stored verdicts, without the archived evidence.
 	bucketResponseTimeout = time.Second
-	// evidenceLoadTimeout limits reading the retained evidence.
+	// evidenceLoadTimeout limits how long a new leader spends reading archived evidence.
 	evidenceLoadTimeout = 5 * time.Second
-	// maxRebuildTicks limits how many recent ticks a rebuild replays.
+	// maxRebuildTicks limits how many seconds of that evidence it replays.
 	maxRebuildTicks = 1800
 )
 
-// term holds the components of discovery while this replica leads, and runs them once per second.
-type term struct {
-	engine   *Engine
-	leader   Leader
-	log      *slog.Logger
-	ingest   *evidence.Ingest
-	records  *history.Writer
-	archiver *history.Archiver
-	handles  handleReservation
-	tasks    sync.WaitGroup
-	flush    chan struct{} // signals that buffered evidence is due to be archived
-	urgent   chan struct{} // signals a change that must not wait for the tick
+// leaderState holds the components of discovery for one leadership term, and runs them every tick.
+type leaderState struct {
+	engine      *Engine
+	leader      Leader
+	log         *slog.Logger
+	ingest      *evidence.Collector
+	records     *history.Writer
+	archiver    *history.Archiver
+	reservedIDs idReservation
+	tasks       sync.WaitGroup
+	archiveDue  chan struct{} // signals that buffered evidence is due to be archived
+	urgent      chan struct{} // signals a change that must not wait for the tick
 
 	// One lock guards the remaining components, so that a tick is atomic.
-	mu        sync.Mutex
-	reg       *registry.Registry
-	inventory *inventory.Inventory
-	probes    *scheduler.Scheduler
-	eval      *evaluate.Evaluator
-	publisher *viewPublisher
-	guards    *guardTracker
-	alerts    *alertSet
-	settings  settings
-	services  serviceMap
-	detection detectionTimer
-	sealed    uint64    // seconds (ticks) processed so far
-	sealedAt  time.Time // of the last tick
+	mu         sync.Mutex
+	reg        *registry.Registry
+	inventory  *inventory.Inventory
+	probes     *scheduler.Scheduler
+	eval       *evaluate.Evaluator
+	publisher  *viewPublisher
+	guards     *fractionGuardTracker
+	alerts     *alertSet
+	settings   settings
+	services   serviceMap
+	latency    ejectionLatencyTracker
+	tickCount  uint64
+	lastTickAt time.Time
 }
 
-// startTerm rebuilds the engine's state from recorded transitions and retained evidence. It retries
+// startTerm rebuilds a new leader's state from stored verdicts and archived evidence. It retries
 // store failures, and returns nil if ctx is done first.
-func (e *Engine) startTerm(ctx context.Context, l Leader) *term {
+func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 	start := time.Now()
-	t := &term{
+	t := &leaderState{
 		engine: e, leader: l, log: e.log, services: serviceMap{},
-		flush: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
+		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
-	t.detection.reset(e.detectionLatency)
+	t.latency = ejectionLatencyTracker{histogram: e.ejectionLatency, failing: map[uint32]failureSpan{}, unpublished: map[string][]ejection{}}
 	t.records = history.NewWriter(e.cfg.Store, l.Commit, e.log)
 	t.archiver = t.newArchiver()
 	for {
 		stored, ok := t.load(ctx)
 		if ok && t.rebuild(ctx, stored) {
 			t.publisher = &viewPublisher{
-				mu: &t.mu, views: e.cfg.Views, eval: t.eval, services: t.services, log: t.log, startedAt: start,
-				shed: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
-				onPublish: func(name string, v evaluate.Published) {
-					t.detection.recordPublished(name, v.Changed, time.Now())
-					t.alerts.checkView(name, v.NoneHealthy, t.guards.update(name), t.eval)
+				mu: &t.mu, views: e.cfg.Publisher, eval: t.eval, services: t.services, log: t.log, startedAt: start,
+				announceDelay: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
+				onPublish: func(name string, v evaluate.PublishResult) {
+					t.latency.recordPublished(name, v.Changed, time.Now())
+					t.alerts.updateHealthAlerts(name, v.NoneHealthy, t.guards.refresh(name), t.eval)
 				},
 			}
 			t.inventory.Start(ctx, &t.tasks)
 			t.mu.Lock()
 			t.syncRoutes()
 			t.mu.Unlock()
-			e.cfg.Views.Begin(t.eval.Epoch)
+			e.cfg.Publisher.BeginTerm(t.eval.Epoch)
 			t.publisher.publish(true)
 			return t
 		}
@@ -102,18 +103,61 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *term {
 	}
 }
 
-// storedState is the discovery state read from the store at the start of a term.
+// newArchiver returns the archiver that moves old verdict changes and evidence to object storage.
+func (t *leaderState) newArchiver() *history.Archiver {
+	cfg := t.engine.cfg
+	return &history.Archiver{
+		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: t.records,
+		Evidence: evidence.NewArchive(cfg.Bucket, t.leader.Epoch().Incarnation),
+		Log:      t.log, Epoch: t.leader.Epoch, Now: cfg.Now, Orphans: t.orphanedSettingsDeletes,
+		Tick: func() int64 {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			return t.eval.Now()
+		},
+		Registered: func(id string) bool {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			_, known := t.reg.Get(id)
+			return known
+		},
+	}
+}
+
+// orphanedSettingsDeletes returns the writes that delete the settings of services that no longer
+// exist, keyed by service. It checks the named services and every service that has settings.
+func (t *leaderState) orphanedSettingsDeletes(names []string) map[string][]store.Write {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names = slices.AppendSeq(names, maps.Keys(t.settings.contracts))
+	names = slices.AppendSeq(names, maps.Keys(t.settings.policies))
+	out := map[string][]store.Write{}
+	for _, name := range names {
+		if !t.leader.HasService(name) && len(t.reg.ByService(name)) == 0 {
+			for _, kind := range []string{KindContract, KindPolicy} {
+				out[name] = append(out[name], deleteWrite(store.Key{Kind: kind, Name: name}))
+			}
+		}
+	}
+	return out
+}
+
+func deleteWrite(k store.Key) store.Write {
+	return store.Write{Key: k, Unconditional: true, Delete: true}
+}
+
+// storedState is the discovery state that a new leader reads from the store.
 type storedState struct {
 	probers         []store.Document             // registered probers and their targets
 	owners          []store.Document             // which source owns each service name
-	handles         map[string]uint32            // numeric handle of each instance, by instance ID
-	lastTransitions map[string]history.Record    // by instance ID
+	numericIDs      map[string]uint32            // by instance ID
+	lastTransitions map[string]history.Record    // latest verdict change, by instance ID
 	instances       map[string]registry.Instance // by instance ID
-	trips           []store.Document             // ejections that need an operator's approval
+	guardedZones    []store.Document             // zones whose ejections need an operator's approval
 }
 
 // load reads the stored state and the settings.
-func (t *term) load(ctx context.Context) (stored storedState, ok bool) {
+func (t *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
 		var err error
@@ -122,17 +166,17 @@ func (t *term) load(ctx context.Context) (stored storedState, ok bool) {
 			return stored, false
 		}
 	}
-	stored = storedState{trips: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], handles: map[string]uint32{}}
+	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
 	stored.lastTransitions, stored.instances = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
-	return stored, t.readSettings(ctx)
+	return stored, t.reloadSettings(ctx)
 }
 
 // rebuild restores the evaluator and the registry. It returns false if the store fails.
-func (t *term) rebuild(ctx context.Context, stored storedState) bool {
-	err := t.handles.load(ctx, t.engine.cfg.Store, t.log)
-	top := max(t.handles.Next, 1)
+func (t *leaderState) rebuild(ctx context.Context, stored storedState) bool {
+	err := t.reservedIDs.load(ctx, t.engine.cfg.Store, t.log)
+	top := max(t.reservedIDs.Next, 1)
 	if err == nil {
-		err = t.handles.reserve(ctx, t.leader, top)
+		err = t.reservedIDs.reserve(ctx, t.leader, top)
 	}
 	if err != nil {
 		t.log.Warn("cannot reserve internal IDs for new instances", "error", err)
@@ -141,36 +185,36 @@ func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 	sources := t.engine.cfg.Sources(t.leader)
 	rows, states, from, last := t.restoreInstances(stored, sources)
 	retained, last := t.loadEvidence(ctx, from, last)
-	for _, n := range retained.Names {
-		stored.handles[n.ID] = n.Handle
+	for _, n := range retained.Instances {
+		stored.numericIDs[n.ID] = n.Handle
 	}
-	for _, handle := range stored.handles {
+	for _, handle := range stored.numericIDs {
 		top = max(top, handle+1)
 	}
-	if t.handles.reserve(ctx, t.leader, top) != nil {
+	if t.reservedIDs.reserve(ctx, t.leader, top) != nil {
 		return false
 	}
 	t.reg = registry.New(top - 1)
 	e := t.leader.Epoch()
 	from = max(from, last-maxRebuildTicks)
 	t.eval = evaluate.New(view.Version{Region: t.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
-	t.ingest = evidence.New(last, scheduler.WatchTicks)
+	t.ingest = evidence.New(last, scheduler.ResultTTLTicks)
 	t.probes = t.newScheduler(stored.probers)
-	t.eval.Prober = t.probes.ProberName
-	t.inventory = t.newInventory(sources, stored.handles)
-	t.settings.outcomesOnly, t.settings.canProbe = t.inventory.OutcomesOnly, t.probes.Available
-	t.guards = &guardTracker{
+	t.eval.ProberName = t.probes.ProberName
+	t.inventory = t.newInventory(sources, stored.numericIDs)
+	t.settings.outcomesOnly, t.settings.canProbe = t.inventory.OutcomesOnly, t.probes.HasProbers
+	t.guards = &fractionGuardTracker{
 		eval: t.eval, policy: t.settings.policy, records: t.records, now: t.engine.cfg.Now, log: t.log,
-		services: map[string]serviceTrips{},
+		services: map[string]serviceGuards{},
 	}
 	for _, row := range rows {
 		t.applySettings(row.Service)
 		row = t.inventory.Restore(row, last)
 		t.trackInstance(row)
-		t.records.Stage(row)
+		t.records.StageInstance(row)
 	}
 	evaluate.Rebuild(t.eval, rows, states, retained.Ticks)
-	t.guards.restore(stored.trips)
+	t.guards.restore(stored.guardedZones)
 	if at := t.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
 		t.eval.Advance(evidence.Tick{Number: last})
 	}
@@ -181,73 +225,73 @@ func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 	return true
 }
 
-// restoreInstances returns the stored instances that still exist, and their last recorded health
-// states by numeric ID. Replay starts at second from; last is the second of the latest change.
-func (t *term) restoreInstances(stored storedState, sources []source.Source) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
+// restoreInstances returns the stored instances that still exist, and their health states by numeric
+// ID. oldestTick is the tick of the oldest such state. lastTick is that of the newest verdict change.
+func (t *leaderState) restoreInstances(stored storedState, sources []source.Source) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
 	states = map[uint32]*eligibility.State{}
-	from = math.MaxInt64
+	oldestTick = math.MaxInt64
 	for id, x := range stored.lastTransitions {
-		stored.handles[id] = x.Row.Handle
-		last = max(last, x.Tick)
+		stored.numericIDs[id] = x.Registration.Handle
+		lastTick = max(lastTick, x.Tick)
 	}
 	traits := map[registry.Source]source.Traits{}
 	for _, s := range sources {
-		if traits[s.Name()] = s.Traits(); s.Traits().Renewed {
-			t.records.Adopt(s.Name(), stored.instances, stored.owners)
+		if traits[s.Name()] = s.Traits(); s.Traits().LeaseBased {
+			t.records.RestoreReservations(s.Name(), stored.instances, stored.owners)
 		}
 	}
 	for id, row := range stored.instances {
-		stored.handles[id] = row.Handle
-		if row.Gone || traits[row.Source].Deployed && (!t.leader.HasService(row.Service) || t.leader.Excluded(row.Scope)) {
+		stored.numericIDs[id] = row.Handle
+		if row.Gone || traits[row.Source].Deployed && (!t.leader.HasService(row.Service) || t.leader.IsHostExcluded(row.Scope)) {
 			t.records.StageDelete(id)
 			continue
 		}
-		rows = append(rows, row)
-		if x, has := stored.lastTransitions[id]; has && x.Row.Handle == row.Handle {
+		instances = append(instances, row)
+		if x, has := stored.lastTransitions[id]; has && x.Registration.Handle == row.Handle {
 			states[row.Handle] = &x.State
-			from = min(from, x.Tick)
+			oldestTick = min(oldestTick, x.Tick)
 		}
 	}
-	slices.SortFunc(rows, func(a, b registry.Instance) int { return cmp.Compare(a.Handle, b.Handle) })
-	return rows, states, min(from, last), last
+	slices.SortFunc(instances, func(a, b registry.Instance) int { return cmp.Compare(a.Handle, b.Handle) })
+	return instances, states, min(oldestTick, lastTick), lastTick
 }
 
-// loadEvidence returns the archived health data after tick (second) from, and the highest tick number
-// used so far, which is at least last. If the bucket cannot supply that number, it uses Unix time,
-// which tick numbers never exceed.
-func (t *term) loadEvidence(ctx context.Context, from, last int64) (evidence.Retained, int64) {
+// loadEvidence returns the archived evidence that is newer than startTick. It also returns the tick
+// from which this leader continues counting, which is at least minTick.
+func (t *leaderState) loadEvidence(ctx context.Context, startTick, minTick int64) (evidence.LoadResult, int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)
 	defer cancelLast()
-	newest, err := t.archiver.Evidence.Last(lastCtx)
-	last = max(last, newest)
-	if last == 0 || err != nil {
-		last = max(last, t.engine.cfg.Now().Unix())
+	newest, err := t.archiver.Evidence.LastTick(lastCtx)
+	lastTick := max(minTick, newest)
+	if lastTick == 0 || err != nil { // tick numbers never exceed Unix time
+		lastTick = max(lastTick, t.engine.cfg.Now().Unix())
 	}
-	var retained evidence.Retained
+	var retained evidence.LoadResult
 	if err == nil {
-		retained, err = t.archiver.Evidence.Load(loadCtx, max(from, last-maxRebuildTicks))
+		retained, err = t.archiver.Evidence.Load(loadCtx, max(startTick, lastTick-maxRebuildTicks))
 	}
 	if err != nil {
 		t.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
 	}
-	return retained, last
+	return retained, lastTick
 }
 
-// handleBlock is how many numeric instance IDs are reserved at once, so that no leader reuses one.
-const handleBlock = 1 << 12
+// idBlockSize is how many numeric instance IDs a leader reserves with one store write.
+const idBlockSize = 1 << 12
 
-var handlesKey = store.Key{Kind: KindHandles, Name: "instances"}
+var idReservationKey = store.Key{Kind: KindIDReservation, Name: "instances"}
 
-// handleReservation records which numeric instance IDs (handles) are reserved. Only the tick loop uses it.
-type handleReservation struct {
-	Next uint32 `json:"next"` // the first handle that is not reserved
+// idReservation records which numeric instance IDs are reserved, so that no later leader reuses one.
+// Only the tick loop uses it.
+type idReservation struct {
+	Next uint32 `json:"next"` // the first ID that is not reserved
 }
 
-func (h *handleReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
-	*h = handleReservation{}
-	d, err := st.Get(ctx, handlesKey)
+func (h *idReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
+	*h = idReservation{}
+	d, err := st.Get(ctx, idReservationKey)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
@@ -257,14 +301,13 @@ func (h *handleReservation) load(ctx context.Context, st store.Store, log *slog.
 	return err
 }
 
-// reserve reserves another block of numeric instance IDs in the store if the current one is running
-// out. next is the first unused ID.
-func (h *handleReservation) reserve(ctx context.Context, term Term, next uint32) error {
-	if next+handleBlock/2 < h.Next {
+// reserve reserves another block of numeric instance IDs if the current one is running out.
+func (h *idReservation) reserve(ctx context.Context, term Term, firstUnusedID uint32) error {
+	if firstUnusedID+idBlockSize/2 < h.Next {
 		return nil
 	}
-	want := handleReservation{next + handleBlock}
-	err := term.Commit(ctx, []store.Write{{Key: handlesKey, Unconditional: true, Body: encode(want)}})
+	want := idReservation{firstUnusedID + idBlockSize}
+	err := term.Commit(ctx, []store.Write{{Key: idReservationKey, Unconditional: true, Body: mustMarshalJSON(want)}})
 	if err == nil {
 		*h = want
 	}

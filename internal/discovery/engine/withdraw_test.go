@@ -18,23 +18,23 @@ func TestWithdraw_RemovesRunningInstanceFromView(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(5*time.Second + 300*time.Millisecond)
-		if stale := l.MayPick("s", []string{"i1"}); stale.Reason == "" {
-			t.Errorf("MayPick before Withdraw has no reason: %s", stale.Text())
+		if stale := l.StaleCallers("s", []string{"i1"}); stale.Reason == "" {
+			t.Errorf("StaleCallers before Withdraw has no reason: %s", stale.Text())
 		}
 		l.Withdraw("s", []string{"i1", "unknown"})
-		time.Sleep(2 * urgentWindow) // less than a tick
+		time.Sleep(2 * urgentPublishInterval) // less than a tick
 		synctest.Wait()
 		if got := fmt.Sprint(c.picks()); got != "[i2 i3]" {
 			t.Errorf("picks = %s, want [i2 i3]", got)
 		}
-		if stale := l.MayPick("s", []string{"i1"}); stale.Text() != "1 caller (service/web)" {
-			t.Errorf("MayPick = %s, want service/web", stale.Text())
+		if stale := l.StaleCallers("s", []string{"i1"}); stale.Text() != "1 caller (service/web)" {
+			t.Errorf("StaleCallers = %s, want service/web", stale.Text())
 		}
 		c.mu.Lock()
 		c.unacked = nil
 		c.mu.Unlock()
-		if stale := l.MayPick("s", []string{"i1"}); !stale.Empty() {
-			t.Errorf("MayPick after acknowledgment = %s, want empty", stale.Text())
+		if stale := l.StaleCallers("s", []string{"i1"}); !stale.Empty() {
+			t.Errorf("StaleCallers after acknowledgment = %s, want empty", stale.Text())
 		}
 		if l.ServiceAlerts("s") != nil {
 			t.Errorf("planned stop raised alerts: %v", l.ServiceAlerts("s"))
@@ -93,7 +93,7 @@ func TestPublish_FirstExitIsImmediateAndNextAreBatched(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			expect("within the window", "[i2 i3 i4]")
 		}
-		time.Sleep(urgentWindow)
+		time.Sleep(urgentPublishInterval)
 		expect("after the window", "[i4]")
 	})
 }

@@ -59,17 +59,17 @@ func (c *zonedCallers) call(n int, fails func(outcome.Caller, registry.Instance)
 			}
 		}
 		for r, caller := range c.callers {
-			b := evidence.Batch{Number: c.sequence, Caller: caller.from}
+			b := evidence.Batch{Sequence: c.sequence, Caller: caller.from}
 			for _, zone := range caller.targetZones {
 				if len(in[zone]) == 0 {
 					continue
 				}
 				x := in[zone][(int(c.sequence)+r/3)%len(in[zone])]
-				row := outcome.Row{Instance: x.Handle, OK: 1}
+				row := outcome.InstanceCounts{Instance: x.Handle, OK: 1}
 				if fails(caller.from, x) {
 					row.OK, row.Failed = 0, 1
 				}
-				b.Rows = append(b.Rows, row)
+				b.Instances = append(b.Instances, row)
 			}
 			c.ingest.AddOutcomes(caller.Reporter, b)
 		}
@@ -92,7 +92,7 @@ func TestAttribution_FailingCallerZone(t *testing.T) {
 			t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Explain().Reason)
 		}
 	}
-	if attributions := p.ingest.Attributions(); len(attributions) != 1 || attributions[0].Caller != "b" || attributions[0].Revision {
+	if attributions := p.ingest.FaultyCallers(); len(attributions) != 1 || attributions[0].Caller != "b" || attributions[0].IsRevision {
 		t.Fatalf("attributions = %+v, want zone b", attributions)
 	}
 	explained := 0
@@ -107,7 +107,7 @@ func TestAttribution_FailingCallerZone(t *testing.T) {
 		t.Errorf("%d explanations mention zone b, want 12", explained)
 	}
 	c.call(30, func(outcome.Caller, registry.Instance) bool { return false })
-	if attributions := p.ingest.Attributions(); len(attributions) != 0 {
+	if attributions := p.ingest.FaultyCallers(); len(attributions) != 0 {
 		t.Errorf("attributions after recovery = %+v, want none", attributions)
 	}
 }
@@ -118,7 +118,7 @@ func TestAttribution_FailingCallerRevision(t *testing.T) {
 	c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 	c.call(60, func(from outcome.Caller, _ registry.Instance) bool { return from.Revision == "shop-00002" })
 	p.wantNoEjections(t)
-	if attributions := p.ingest.Attributions(); len(attributions) != 1 || attributions[0].Caller != "shop-00002" || !attributions[0].Revision {
+	if attributions := p.ingest.FaultyCallers(); len(attributions) != 1 || attributions[0].Caller != "shop-00002" || !attributions[0].IsRevision {
 		t.Fatalf("attributions = %+v, want revision shop-00002", attributions)
 	}
 }
@@ -134,7 +134,7 @@ func TestAttribution_NoneForInstanceFailures(t *testing.T) {
 		c := newZonedCallers(p, 48, "a", "b", "c")
 		c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 		c.call(20, fails)
-		if attributions := p.ingest.Attributions(); len(attributions) != 0 {
+		if attributions := p.ingest.FaultyCallers(); len(attributions) != 0 {
 			t.Errorf("%s: attributions = %+v, want none", name, attributions)
 		}
 		if out := p.ejectedIDs(); name == "one instance" && len(out) != 1 {
@@ -157,11 +157,11 @@ func TestAttribution_RefusedZoneDoesNotEjectEarly(t *testing.T) {
 				if caller.from.Zone != zone {
 					continue
 				}
-				b := evidence.Batch{Number: c.sequence, Caller: caller.from}
+				b := evidence.Batch{Sequence: c.sequence, Caller: caller.from}
 				x := p.reg.ByService("s")[(r+int(c.sequence))%12]
-				b.Rows = []outcome.Row{{Instance: x.Handle, OK: 1}}
+				b.Instances = []outcome.InstanceCounts{{Instance: x.Handle, OK: 1}}
 				if zone == "b" {
-					b.Rows[0] = outcome.Row{Instance: x.Handle, Failed: 1, Refused: 1}
+					b.Instances[0] = outcome.InstanceCounts{Instance: x.Handle, Failed: 1, Refused: 1}
 				}
 				c.ingest.AddOutcomes(caller.Reporter, b)
 			}
@@ -172,7 +172,7 @@ func TestAttribution_RefusedZoneDoesNotEjectEarly(t *testing.T) {
 		p.tick()
 	}
 	p.wantNoEjections(t)
-	if attributions := p.ingest.Attributions(); len(attributions) != 1 || attributions[0].Caller != "b" {
+	if attributions := p.ingest.FaultyCallers(); len(attributions) != 1 || attributions[0].Caller != "b" {
 		t.Errorf("attributions = %+v, want zone b", attributions)
 	}
 }

@@ -67,7 +67,7 @@ func fleetInstances(instances int) []registry.Instance {
 // newEmptyFleet returns an evaluator with services and routes but no instances.
 func newEmptyFleet() *Evaluator {
 	e := New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	c.Dependencies = []eligibility.Dependency{{Name: "database"}}
 	for i := range 450 {
 		name := fmt.Sprintf("service-%03d", i)
@@ -85,8 +85,8 @@ func newFleet(instances int) *Evaluator {
 	}
 	for n := int64(1); n <= 3; n++ {
 		t := newTick(n, instances, 1, 1, 0)
-		for i := range t.Rows {
-			t.Rows[i].Probes = []eligibility.Probe{{Prober: 1, Result: eligibility.Good, Count: 1}, {Prober: 2, Result: eligibility.Good, Count: 1}}
+		for i := range t.Instances {
+			t.Instances[i].Probes = []eligibility.Probe{{Prober: 1, Result: eligibility.Good, Count: 1}, {Prober: 2, Result: eligibility.Good, Count: 1}}
 		}
 		e.Advance(t)
 	}
@@ -99,7 +99,7 @@ func newFleet(instances int) *Evaluator {
 func newTick(n int64, instances, first, step int, degraded eligibility.Permille) evidence.Tick {
 	t := evidence.Tick{Number: n}
 	for h := first; h <= instances; h += step {
-		t.Rows = append(t.Rows, evidence.TickRow{Instance: uint32(h), Evidence: eligibility.Evidence{
+		t.Instances = append(t.Instances, evidence.InstanceEvidence{Instance: uint32(h), Evidence: eligibility.Evidence{
 			Outcomes: []outcome.Outcomes{{OK: 99, Failed: 1, Compared: 100, Expected: 1000, Reporters: 0xffff, Span: 1}},
 			Self:     &eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{degraded}},
 		}})
@@ -108,7 +108,7 @@ func newTick(n int64, instances, first, step int, degraded eligibility.Permille)
 }
 
 func (e *Evaluator) publish() (changed int) {
-	for _, name := range e.Touched() {
+	for _, name := range e.TakeDirty() {
 		if e.Publish(name, true).Changed {
 			changed++
 		}
@@ -118,17 +118,17 @@ func (e *Evaluator) publish() (changed int) {
 
 // addHealthyRows adds the batched rows of healthy instances, a tenth of the fleet per tick.
 func addHealthyRows(t evidence.Tick, instances int) evidence.Tick {
-	all := newTick(t.Number, instances, 1+int(t.Number%10), 10, 0).Rows
-	all = slices.DeleteFunc(all, func(r evidence.TickRow) bool {
-		_, ok := slices.BinarySearchFunc(t.Rows, r, rowByHandle)
+	all := newTick(t.Number, instances, 1+int(t.Number%10), 10, 0).Instances
+	all = slices.DeleteFunc(all, func(r evidence.InstanceEvidence) bool {
+		_, ok := slices.BinarySearchFunc(t.Instances, r, rowByHandle)
 		return ok
 	})
-	t.Rows = append(t.Rows, all...)
-	slices.SortFunc(t.Rows, rowByHandle)
+	t.Instances = append(t.Instances, all...)
+	slices.SortFunc(t.Instances, rowByHandle)
 	return t
 }
 
-func rowByHandle(a, b evidence.TickRow) int { return cmp.Compare(a.Instance, b.Instance) }
+func rowByHandle(a, b evidence.InstanceEvidence) int { return cmp.Compare(a.Instance, b.Instance) }
 
 // benchmarkTicks measures ticks that halve or restore the weight of every step-th instance, including
 // publication.
@@ -171,8 +171,8 @@ func BenchmarkOneFails(b *testing.B) {
 				e.Advance(addHealthyRows(evidence.Tick{Number: e.Now() + 1}, n)) // keep the other instances' evidence fresh
 				e.publish()
 				b.StartTimer()
-				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Failing: 3, Refused: 3, Span: 1}}}}
-				t, left := e.ApplyEarly(row)
+				row := evidence.InstanceEvidence{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Failing: 3, Refused: 3, Span: 1}}}}
+				t, left := e.EjectEarly(row)
 				if !left {
 					b.Fatalf("instance was not ejected: %+v", t.Change)
 				}

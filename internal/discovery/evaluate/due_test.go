@@ -21,8 +21,8 @@ func TestAdvance_SkipsHealthyInstancesWithoutEvidence(t *testing.T) {
 				evaluated++
 			}
 		}
-		if evaluated != len(tick.Rows) {
-			t.Errorf("tick %d has %d rows, but %d instances were evaluated", tick.Number, len(tick.Rows), evaluated)
+		if evaluated != len(tick.Instances) {
+			t.Errorf("tick %d has %d rows, but %d instances were evaluated", tick.Number, len(tick.Instances), evaluated)
 		}
 	}
 }
@@ -34,7 +34,7 @@ func TestAdvance_DueListStaysBounded(t *testing.T) {
 		e.Advance(newTick(e.Now()+1, n, 1, 1, 0)) // evidence for every instance
 	}
 	listed := 0
-	for _, handles := range e.due {
+	for _, handles := range e.queue {
 		listed += len(handles)
 	}
 	if listed > 2*n {

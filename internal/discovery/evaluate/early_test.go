@@ -61,8 +61,8 @@ func TestApplyEarly_NeedsTwoReporters(t *testing.T) {
 	p := newPipeline(4, "a")
 	p.run(60, good)
 	report := func(name string) {
-		rows := []outcome.Row{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
-		p.ingest.AddOutcomes(evidence.NewReporter(name), evidence.Batch{Number: 1, Rows: rows})
+		rows := []outcome.InstanceCounts{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
+		p.ingest.AddOutcomes(evidence.NewReporter(name), evidence.Batch{Sequence: 1, Instances: rows})
 	}
 	report("gateway/x")
 	if ejected := p.applyEarly(); len(ejected) != 0 {

@@ -19,14 +19,14 @@ import (
 // pipeline connects a registry, an ingest and an evaluator, as the leader does.
 type pipeline struct {
 	reg    *registry.Registry
-	ingest *evidence.Ingest
+	ingest *evidence.Collector
 	*Evaluator
 	ticks   []evidence.Tick
 	history []Transition
 }
 
 var contract = func() eligibility.Contract {
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	c.Ramp = 0
 	return c
 }()
@@ -51,9 +51,9 @@ func (p *pipeline) addInstance(row registry.Instance) registry.Instance {
 	return row
 }
 
-// tick seals, records and evaluates one tick.
+// tick ends, records and evaluates one tick.
 func (p *pipeline) tick() []Transition {
-	t := p.ingest.Seal()
+	t := p.ingest.EndTick()
 	p.ticks = append(p.ticks, t)
 	ts := p.Advance(t)
 	p.history = append(p.history, ts...)
@@ -61,7 +61,7 @@ func (p *pipeline) tick() []Transition {
 }
 
 // probeAll reports one result per instance from each prober.
-func (p *pipeline) probeAll(r func(registry.Instance) eligibility.Result) {
+func (p *pipeline) probeAll(r func(registry.Instance) eligibility.ProbeResult) {
 	for _, x := range p.reg.ByService("s") {
 		for prober := range uint32(2) {
 			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: r(x)}})
@@ -71,8 +71,8 @@ func (p *pipeline) probeAll(r func(registry.Instance) eligibility.Result) {
 
 // applyEarly applies the current tick's hard failures and returns the ejections.
 func (p *pipeline) applyEarly() (ejected []Transition) {
-	p.ingest.SealEarly(func(r evidence.TickRow) bool {
-		t, ok := p.ApplyEarly(r)
+	p.ingest.EmitEarly(func(r evidence.InstanceEvidence) bool {
+		t, ok := p.EjectEarly(r)
 		if ok {
 			ejected = append(ejected, t)
 		}
@@ -82,10 +82,10 @@ func (p *pipeline) applyEarly() (ejected []Transition) {
 	return ejected
 }
 
-func good(registry.Instance) eligibility.Result { return eligibility.Good }
+func good(registry.Instance) eligibility.ProbeResult { return eligibility.Good }
 
 // run simulates n seconds, probing every 5s unless r is nil.
-func (p *pipeline) run(n int, r func(registry.Instance) eligibility.Result) {
+func (p *pipeline) run(n int, r func(registry.Instance) eligibility.ProbeResult) {
 	for i := range n {
 		if i%5 == 0 && r != nil {
 			p.probeAll(r)
@@ -106,11 +106,11 @@ func (p *pipeline) published(t *testing.T) *view.Service {
 func TestProbes_ProberOutageDoesNotEject(t *testing.T) {
 	for _, x := range []struct {
 		name string
-		then func(registry.Instance) eligibility.Result
+		then func(registry.Instance) eligibility.ProbeResult
 	}{
 		{"unreachable", nil},
-		{"timing out on everything", func(registry.Instance) eligibility.Result { return eligibility.TimedOut }},
-		{"refused everywhere", func(registry.Instance) eligibility.Result { return eligibility.Refused }},
+		{"timing out on everything", func(registry.Instance) eligibility.ProbeResult { return eligibility.TimedOut }},
+		{"refused everywhere", func(registry.Instance) eligibility.ProbeResult { return eligibility.Refused }},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			p := newPipeline(10, "a", "b", "c")
@@ -127,7 +127,7 @@ func TestProbes_ProberOutageDoesNotEject(t *testing.T) {
 					t.Fatalf("unexpected ejection: %+v", tr)
 				}
 			}
-			if n := p.Counts("s")[view.Unknown]; n != 30 {
+			if n := p.VerdictCounts("s")[view.Unknown]; n != 30 {
 				t.Errorf("%d unknown, want 30", n)
 			}
 			if x.then != nil {
@@ -143,7 +143,7 @@ func TestProbes_ClosedPortEjectsFastAndRecoversSlowly(t *testing.T) {
 	p := newPipeline(4, "a", "b", "c")
 	p.run(60, good)
 	p.published(t)
-	closed := func(x registry.Instance) eligibility.Result {
+	closed := func(x registry.Instance) eligibility.ProbeResult {
 		if x.ID == "a-000" {
 			return eligibility.Refused
 		}
@@ -183,7 +183,7 @@ func TestPublish_UrgentChangesFirst(t *testing.T) {
 	p.run(60, good)
 	before := p.published(t)
 	p.addInstance(registry.Instance{ID: "a-900", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host})
-	p.run(5, func(x registry.Instance) eligibility.Result {
+	p.run(5, func(x registry.Instance) eligibility.ProbeResult {
 		if x.ID == "a-000" {
 			return eligibility.Refused
 		}
@@ -219,7 +219,7 @@ func TestTransition_ReadyIsSetOnce(t *testing.T) {
 	p.run(30, good)
 	ready := 0
 	for _, tr := range p.history {
-		if tr.Ready {
+		if tr.FirstReady {
 			ready++
 		}
 	}
@@ -237,13 +237,13 @@ func feedRandomEvidence(t *rapid.T, p *pipeline) {
 			x := rows[rapid.IntRange(0, len(rows)-1).Draw(t, "instance")]
 			switch rapid.IntRange(0, 4).Draw(t, "class") {
 			case 0:
-				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.Result(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
+				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.ProbeResult(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
 			case 1:
 				r := reporters[rapid.IntRange(0, 2).Draw(t, "reporter")]
 				failed := rapid.Uint32Range(0, 30).Draw(t, "failed")
-				row := outcome.Row{Instance: x.Handle, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
+				row := outcome.InstanceCounts{Instance: x.Handle, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
 				p.ingest.AddOutcomes(r, evidence.Batch{
-					Number: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Rows: []outcome.Row{row},
+					Sequence: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Instances: []outcome.InstanceCounts{row},
 					Caller: outcome.Caller{Zone: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "zone"), Revision: rapid.SampledFrom([]string{"", "v1", "v2"}).Draw(t, "revision")},
 				})
 			case 3:
@@ -265,7 +265,7 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newPipeline(2, "a", "b")
 		feedRandomEvidence(t, p)
-		// A new leader has the registry, each instance's last transition and the sealed ticks.
+		// A new leader has the registry, each instance's last transition and the emitted ticks.
 		last := map[uint32]*eligibility.State{}
 		for _, tr := range p.history {
 			last[tr.Handle] = &tr.State

@@ -12,12 +12,12 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 		changes, flaps, trips int
 		in                    int
 	}
-	walk := func(bad eligibility.Result) (l result) {
+	walk := func(bad eligibility.ProbeResult) (l result) {
 		p := newPipeline(4, "a")
 		for range 2 { // three instances fail and recover in turn
 			for i := range 3 {
 				p.run(60, good)
-				p.run(30, func(x registry.Instance) eligibility.Result {
+				p.run(30, func(x registry.Instance) eligibility.ProbeResult {
 					if x.Handle == uint32(i+1) {
 						return bad
 					}
@@ -26,8 +26,8 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 			}
 		}
 		p.run(120, good)
-		l.trips = len(p.Publish("s", true).Tripped)
-		out := func(x registry.Instance) eligibility.Result {
+		l.trips = len(p.Publish("s", true).ActivatedGuards)
+		out := func(x registry.Instance) eligibility.ProbeResult {
 			if x.Handle <= 3 {
 				return bad
 			}
@@ -35,7 +35,7 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 		}
 		for range 6 {
 			p.run(5, out)
-			l.trips += len(p.Publish("s", true).Tripped)
+			l.trips += len(p.Publish("s", true).ActivatedGuards)
 		}
 		l.in = p.published(t).InRotation()
 		for _, tr := range p.history {

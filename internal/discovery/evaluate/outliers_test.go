@@ -22,7 +22,7 @@ func TestOutliers_HistoryNamesReporters(t *testing.T) {
 }
 
 func TestOutliers_ExplainNamesBlocker(t *testing.T) {
-	for want, c := range map[eligibility.Blocker]struct {
+	for want, c := range map[eligibility.EjectionBlocker]struct {
 		size   int
 		client simClient
 	}{

@@ -36,8 +36,8 @@ func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
 	s := startHalfOpen(t)
 	s.clients[0].rate = 0
 	for range 20 {
-		peerOnly := []outcome.Row{{Instance: 2, OK: 1}}
-		s.ingest.AddOutcomes(s.reporters[0], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: peerOnly})
+		peerOnly := []outcome.InstanceCounts{{Instance: 2, OK: 1}}
+		s.ingest.AddOutcomes(s.reporters[0], evidence.Batch{Sequence: uint64(s.elapsed + 1), Instances: peerOnly})
 		s.advance(30)
 	}
 	s.awaitRule(t, eligibility.HalfOpen, 0)
@@ -54,7 +54,7 @@ func TestReadmission_RecoveredInstanceReturns(t *testing.T) {
 
 func TestReadmission_FailedProbesDoNotCancelHalfOpen(t *testing.T) {
 	s := startHalfOpen(t)
-	s.run(30, func(x registry.Instance) eligibility.Result {
+	s.run(30, func(x registry.Instance) eligibility.ProbeResult {
 		if x.Handle == 1 {
 			return eligibility.Failed
 		}

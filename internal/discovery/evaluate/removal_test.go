@@ -23,7 +23,7 @@ func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
 	p.SetOperatorEjected(rows[2].Handle, true)
 	p.SetAttributes("s", view.Attributes{Protocol: view.GRPC, Labels: map[string]string{"a": "b"}})
 	for range 10 {
-		p.probeAll(func(x registry.Instance) eligibility.Result {
+		p.probeAll(func(x registry.Instance) eligibility.ProbeResult {
 			if x.ID == rows[3].ID {
 				return eligibility.Refused
 			}

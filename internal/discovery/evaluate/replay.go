@@ -12,138 +12,137 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// History is a service's retained evidence and settings, the input to a replay.
+// History holds a service's recorded evidence and settings, from which past verdicts are recomputed.
 type History struct {
 	Service       string
-	Ticks         []evidence.Tick // in order, with only this service's rows
-	Members       []InstanceHistory
-	Contract      eligibility.Contract // in effect at To
+	Ticks         []evidence.Tick // this service's evidence, oldest first
+	Instances     []InstanceHistory
+	Contract      eligibility.Contract // health contract in effect at LastTick
 	PastContracts []PastContract       // oldest first
-	Guard         assemble.GuardPolicy
-	// From and To are the first and last ticks to report. In a dry run, the proposed contract takes
-	// effect at From.
-	From, To int64
+	FractionGuard assemble.GuardPolicy
+	// FirstTick and LastTick bound the period for which results are reported, inclusively.
+	FirstTick, LastTick int64
 }
 
-// PastContract is a contract that was replaced at tick Until.
+// PastContract is a health contract that a service used before its current one.
 type PastContract struct {
-	Until    int64
-	Contract eligibility.Contract
+	ReplacedAt int64 // tick number
+	Contract   eligibility.Contract
 }
 
-// contractAt returns the contract that was in effect at tick n.
-func (p *History) contractAt(n int64) eligibility.Contract {
+// contractAt returns the health contract that was in effect at the given tick.
+func (p *History) contractAt(tick int64) eligibility.Contract {
 	for _, e := range p.PastContracts {
-		if n < e.Until {
+		if tick < e.ReplacedAt {
 			return e.Contract
 		}
 	}
 	return p.Contract
 }
 
-// InstanceHistory is one instance's part of a [History].
+// InstanceHistory holds an instance's initial state in a [History], and its later changes.
 type InstanceHistory struct {
-	Row          registry.Instance
-	RegisteredAt int64 // tick
-	// State is the recorded state at or before From. If nil, the instance is replayed from its
-	// registration.
-	State *eligibility.State
-	Facts []Fact // in order
+	Instance     registry.Instance
+	RegisteredAt int64 // tick number
+	// State is the last state recorded up to History.FirstTick. If nil, the instance is replayed from
+	// its registration.
+	State     *eligibility.State
+	Snapshots []InstanceSnapshot // oldest first
 }
 
-// Fact records an instance's registration and operator override at one second (Tick) of a replay.
-type Fact struct {
+// InstanceSnapshot is an instance's registry record and operator override at a past tick.
+type InstanceSnapshot struct {
 	Tick            int64
-	Row             registry.Instance
+	Instance        registry.Instance
 	OperatorEjected bool
 }
 
 // ReplayResult lists a replay's verdict changes, and when zones ran short of healthy instances.
 type ReplayResult struct {
-	Transitions []Transition
-	Trips       []Trip
+	Transitions      []Transition
+	GuardActivations []GuardActivation
 }
 
-// Trip records the tick at which too few of a zone's instances were left healthy during a replay.
-type Trip struct {
+// GuardActivation records when a zone's healthy fraction fell below the fraction guard's minimum.
+type GuardActivation struct {
 	Tick int64
 	view.ZoneStatus
 }
 
-// DryRun replays the history as if contract c had been in effect.
-func DryRun(p History, c eligibility.Contract) ReplayResult {
-	return runReplay(replayer{History: p, proposed: &c})
+// DryRun recomputes past verdicts as if the proposed health contract had applied from past.FirstTick.
+func DryRun(past History, proposed eligibility.Contract) ReplayResult {
+	return runReplay(replayer{History: past, proposed: &proposed})
 }
 
-// Replay replays the history with the contracts that were in effect at the time.
-func Replay(p History) ReplayResult { return runReplay(replayer{History: p}) }
+// Replay recomputes a service's past verdicts, using the health contracts in effect at the time.
+func Replay(past History) ReplayResult { return runReplay(replayer{History: past}) }
 
 func runReplay(run replayer) ReplayResult {
 	run.setUp()
-	for n := run.start; n <= run.To; n++ {
+	for n := run.startTick; n <= run.LastTick; n++ {
 		run.step(n)
 	}
-	return run.out
+	return run.result
 }
 
 // replayer runs a service's recorded evidence through a new Evaluator.
 type replayer struct {
 	History
-	proposed        *eligibility.Contract // proposed contract, or nil for a plain replay
+	proposed        *eligibility.Contract // health contract to try in a dry run; otherwise nil
 	eval            *Evaluator
-	start           int64
-	ticks           map[int64]evidence.Tick     // keyed by tick
-	registrations   map[int64][]InstanceHistory // keyed by tick
-	facts           map[int64][]Fact            // keyed by tick
-	dependencyIndex []int                       // each proposed dependency's index in the evidence, or -1
-	out             ReplayResult
+	startTick       int64
+	evidenceByTick  map[int64]evidence.Tick
+	addedByTick     map[int64][]InstanceHistory
+	snapshotsByTick map[int64][]InstanceSnapshot
+	dependencyIndex []int // for each dependency in proposed, its index in self-reports, or -1
+	result          ReplayResult
 }
 
 // setUp indexes the history by tick and creates the evaluator.
 func (t *replayer) setUp() {
-	t.ticks, t.registrations, t.facts = map[int64]evidence.Tick{}, map[int64][]InstanceHistory{}, map[int64][]Fact{}
-	t.start = t.From
+	t.evidenceByTick, t.addedByTick, t.snapshotsByTick = map[int64]evidence.Tick{}, map[int64][]InstanceHistory{}, map[int64][]InstanceSnapshot{}
+	t.startTick = t.FirstTick
 	for _, x := range t.Ticks {
-		t.ticks[x.Number], t.start = x, min(t.start, x.Number)
+		t.evidenceByTick[x.Number], t.startTick = x, min(t.startTick, x.Number)
 	}
-	for _, m := range t.Members {
-		at := max(m.RegisteredAt, t.start)
+	for _, m := range t.Instances {
+		at := max(m.RegisteredAt, t.startTick)
 		if m.State != nil {
-			at = t.start
+			at = t.startTick
 		}
-		t.registrations[at] = append(t.registrations[at], m)
-		for _, f := range m.Facts {
-			t.facts[f.Tick] = append(t.facts[f.Tick], f)
+		t.addedByTick[at] = append(t.addedByTick[at], m)
+		for _, f := range m.Snapshots {
+			t.snapshotsByTick[f.Tick] = append(t.snapshotsByTick[f.Tick], f)
 		}
 	}
-	t.eval = New(view.Version{Epoch: 1}, view.Epoch{Number: 1}, t.start-1)
-	t.applyContract(t.start)
-	t.eval.SetRoute(t.route())
+	t.eval = New(view.Version{Epoch: 1}, view.Epoch{Number: 1}, t.startTick-1)
+	t.applyContract(t.startTick)
+	t.eval.SetRoute(t.routeByRevision())
 }
 
-// applyContract switches to the health contract, past or proposed, that applies at second n.
-func (t *replayer) applyContract(n int64) {
-	original := t.contractAt(n)
-	if t.proposed == nil || n < t.From {
-		t.eval.SetService(t.Service, original, t.Guard)
+// applyContract gives the evaluator the health contract that applies at the given tick.
+func (t *replayer) applyContract(tick int64) {
+	original := t.contractAt(tick)
+	if t.proposed == nil || tick < t.FirstTick {
+		t.eval.SetService(t.Service, original, t.FractionGuard)
 		return
 	}
 	t.dependencyIndex = t.dependencyIndex[:0] // evidence lists dependencies in the original contract's order
 	for _, d := range t.proposed.Dependencies {
 		t.dependencyIndex = append(t.dependencyIndex, slices.IndexFunc(original.Dependencies, func(x eligibility.Dependency) bool { return x.Name == d.Name }))
 	}
-	if n == t.From {
-		t.eval.SetService(t.Service, *t.proposed, t.Guard)
+	if tick == t.FirstTick {
+		t.eval.SetService(t.Service, *t.proposed, t.FractionGuard)
 	}
 }
 
-// route returns a route for the replay, under which each revision's healthy fraction is checked
-// separately. Retired revisions do not look unhealthy: exited and stopping instances do not count.
-func (t *replayer) route() routetable.Route {
+// routeByRevision returns a route that gives each revision its own request group, so that the
+// fraction guard checks each revision separately.
+func (t *replayer) routeByRevision() routetable.Route {
 	r := routetable.Route{Service: t.Service}
-	seen := map[string]bool{}
-	for _, m := range t.Members {
-		if name := m.Row.Revision; !seen[name] {
+	seen := map[string]bool{} // retired revisions are harmless: exited and stopping instances do not count
+	for _, m := range t.Instances {
+		if name := m.Instance.Revision; !seen[name] {
 			seen[name] = true
 			r.Splits = append(r.Splits, routetable.Split{Revision: name, Group: name, Allowed: []string{name}})
 		}
@@ -152,45 +151,45 @@ func (t *replayer) route() routetable.Route {
 	return r
 }
 
-// step replays second n and adds its verdict changes and shortages of healthy instances to t.out.
-func (t *replayer) step(n int64) {
-	for _, m := range t.registrations[n] {
-		t.eval.SetInstance(m.Row, m.State)
+// step replays one tick and adds its transitions and fraction guard activations to t.result.
+func (t *replayer) step(tickNumber int64) {
+	for _, m := range t.addedByTick[tickNumber] {
+		t.eval.SetInstance(m.Instance, m.State)
 	}
-	if n == t.From && t.proposed != nil || slices.ContainsFunc(t.PastContracts, func(e PastContract) bool { return e.Until == n }) {
-		t.applyContract(n)
+	if tickNumber == t.FirstTick && t.proposed != nil || slices.ContainsFunc(t.PastContracts, func(e PastContract) bool { return e.ReplacedAt == tickNumber }) {
+		t.applyContract(tickNumber)
 	}
-	for _, f := range t.facts[n] {
-		t.eval.SetInstance(f.Row, nil)
-		t.eval.SetOperatorEjected(f.Row.Handle, f.OperatorEjected)
+	for _, f := range t.snapshotsByTick[tickNumber] {
+		t.eval.SetInstance(f.Instance, nil)
+		t.eval.SetOperatorEjected(f.Instance.Handle, f.OperatorEjected)
 	}
-	tick := t.ticks[n]
-	tick.Number = n
-	if n >= t.From && t.proposed != nil {
+	tick := t.evidenceByTick[tickNumber]
+	tick.Number = tickNumber
+	if tickNumber >= t.FirstTick && t.proposed != nil {
 		tick = t.reorderDependencies(tick)
 	}
 	changes := t.eval.Advance(tick)
-	trips := t.trips(n)
-	if n >= t.From {
-		t.out.Transitions = append(t.out.Transitions, changes...)
-		t.out.Trips = append(t.out.Trips, trips...)
+	activations := t.publishView(tickNumber)
+	if tickNumber >= t.FirstTick {
+		t.result.Transitions = append(t.result.Transitions, changes...)
+		t.result.GuardActivations = append(t.result.GuardActivations, activations...)
 	}
 }
 
-// trips returns the zones that fell below their minimum fraction of healthy instances at second n.
-func (t *replayer) trips(n int64) (out []Trip) {
-	for _, name := range t.eval.Touched() {
-		for _, m := range t.eval.Publish(name, true).Tripped {
-			out = append(out, Trip{n, m})
+// publishView updates the view and returns the zones in which the fraction guard just became active.
+func (t *replayer) publishView(tick int64) (out []GuardActivation) {
+	for _, name := range t.eval.TakeDirty() {
+		for _, m := range t.eval.Publish(name, true).ActivatedGuards {
+			out = append(out, GuardActivation{tick, m})
 		}
 	}
 	return out
 }
 
-// reorderDependencies returns a copy of tick with self-reported dependencies in the proposed
-// contract's order.
+// reorderDependencies returns a copy of the evidence, adapted for a dry run. Self-reports list
+// dependencies by position, so they must follow the order of the health contract being tried.
 func (t *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
-	rows := slices.Clone(tick.Rows)
+	rows := slices.Clone(tick.Instances)
 	for i, r := range rows {
 		if r.Self == nil || len(r.Self.Dependencies) == 0 {
 			continue
@@ -204,7 +203,7 @@ func (t *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
 		}
 		rows[i].Self = &self
 	}
-	tick.Rows = rows
+	tick.Instances = rows
 	return tick
 }
 
@@ -217,19 +216,19 @@ type Registration struct {
 // Registrations returns a service's instances and when each was added, sorted by numeric ID.
 func (e *Evaluator) Registrations(name string) (out []Registration) {
 	for _, x := range e.instancesOf(name) {
-		out = append(out, Registration{x.row, x.state.RegisteredAt})
+		out = append(out, Registration{x.record, x.state.RegisteredAt})
 	}
 	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.Handle, b.Handle) })
 	return out
 }
 
-// Rebuild adds the registry's instances with their last recorded states and replays the later ticks.
-// With all ticks, this reproduces the previous verdicts. If the newest were lost, the recorded
-// verdicts apply until new evidence arrives.
-func Rebuild(e *Evaluator, rows []registry.Instance, recorded map[uint32]*eligibility.State, ticks []evidence.Tick) {
+// Rebuild restores e after a leader change. It adds the instances with their saved states, which are
+// keyed by numeric ID, and then applies the archived evidence in ticks. This reproduces the previous
+// leader's verdicts. If recent evidence was lost, the saved verdicts apply until more arrives.
+func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32]*eligibility.State, ticks []evidence.Tick) {
 	slices.SortFunc(ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
-	for _, row := range rows {
-		e.SetInstance(row, recorded[row.Handle])
+	for _, row := range instances {
+		e.SetInstance(row, savedStates[row.Handle])
 	}
 	for _, t := range ticks {
 		e.Advance(t)

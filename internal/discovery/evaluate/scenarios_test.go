@@ -39,7 +39,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 		}
 		c.sequence++
 		for r, reporter := range c.reporters {
-			b := evidence.Batch{Number: c.sequence}
+			b := evidence.Batch{Sequence: c.sequence}
 			for _, x := range c.inRotation() {
 				failed := 0
 				for k := range per { // spread evenly over the seconds
@@ -47,7 +47,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 						failed++
 					}
 				}
-				b.Rows = append(b.Rows, outcome.Row{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
+				b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
 			}
 			c.ingest.AddOutcomes(reporter, b)
 		}
@@ -133,7 +133,7 @@ func TestOutcomes_FloodingCallerCannotEject(t *testing.T) {
 	c.call(30, 1, noFailures)
 	malicious := evidence.NewReporter("liar")
 	for i := range uint64(60) {
-		p.ingest.AddOutcomes(malicious, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
+		p.ingest.AddOutcomes(malicious, evidence.Batch{Sequence: i + 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
 		c.call(1, 1, noFailures)
 	}
 	p.wantNoEjections(t)
@@ -174,8 +174,8 @@ func TestGuard_FleetWideUnreadyTripsEveryZone(t *testing.T) {
 	}
 	p.tick()
 	out := p.Publish("s", false)
-	if !out.Changed || len(out.Tripped) != 3 || out.View.InRotation() != 12 || !out.NoneHealthy {
-		t.Errorf("%d trips, %d in rotation, NoneHealthy = %v; want 3, 12, true", len(out.Tripped), out.View.InRotation(), out.NoneHealthy)
+	if !out.Changed || len(out.ActivatedGuards) != 3 || out.View.InRotation() != 12 || !out.NoneHealthy {
+		t.Errorf("%d trips, %d in rotation, NoneHealthy = %v; want 3, 12, true", len(out.ActivatedGuards), out.View.InRotation(), out.NoneHealthy)
 	}
 	for _, e := range out.View.Endpoints {
 		if e.Verdict != view.Ineligible {
@@ -234,7 +234,7 @@ func TestGuard_ServesSoleUnhealthyInstance(t *testing.T) {
 	p := newPipeline(1, "a")
 	p.run(60, good)
 	p.published(t)
-	p.run(10, func(registry.Instance) eligibility.Result { return eligibility.Refused })
+	p.run(10, func(registry.Instance) eligibility.ProbeResult { return eligibility.Refused })
 	out := p.Publish("s", true)
 	if out.View.InRotation() != 1 || !out.View.Zones[0].DegradedConfidence || !out.NoneHealthy {
 		t.Errorf("view = %+v, NoneHealthy = %v, want a tripped guard and true", out.View, out.NoneHealthy)
@@ -291,7 +291,7 @@ func TestDependency_SharedOnlyLowersWeights(t *testing.T) {
 func TestDependency_MisdeclaredCannotDrainService(t *testing.T) {
 	p := newPipeline(3, "a", "b")
 	no, with := false, contract
-	with.Dependencies = []eligibility.Dependency{{Name: "db", Effect: eligibility.Unready, Shared: &no}}
+	with.Dependencies = []eligibility.Dependency{{Name: "db", Effect: eligibility.EffectUnready, Shared: &no}}
 	p.SetService("s", with, assemble.GuardPolicy{})
 	p.run(60, good)
 	p.published(t)

@@ -62,14 +62,14 @@ func (s *simulation) advance(seconds int) {
 		cumulative, total := make([]int, s.size), 0
 		for i := range cumulative {
 			x := s.instances.Get(uint32(i + 1))
-			total += int(x.state.Weight) * int(x.state.RampWeight(x.service.params))
+			total += int(x.state.Weight) * int(x.state.SlowStartWeight(x.service.params))
 			cumulative[i] = total
 		}
 		for client := range s.clients {
 			s.send(client, cumulative)
 		}
 		s.elapsed++
-		for _, tr := range s.Advance(s.ingest.Seal()) {
+		for _, tr := range s.Advance(s.ingest.EndTick()) {
 			s.history = append(s.history, tr)
 			i := int(tr.Handle) - 1
 			if tr.To == eligibility.Ineligible && s.ejected[i] == 0 {
@@ -96,7 +96,7 @@ func (s *simulation) send(client int, cumulative []int) {
 	if s.backlog[client] += c.rate; s.backlog[client] < 1 || total == 0 {
 		return
 	}
-	rows := make([]outcome.Row, s.size)
+	rows := make([]outcome.InstanceCounts, s.size)
 	for ; s.backlog[client] >= 1; s.backlog[client]-- {
 		i, _ := slices.BinarySearch(cumulative, s.random.IntN(total)+1)
 		rows[i].Instance = uint32(i + 1)
@@ -106,8 +106,8 @@ func (s *simulation) send(client int, cumulative []int) {
 			rows[i].OK++
 		}
 	}
-	rows = slices.DeleteFunc(rows, func(r outcome.Row) bool { return r.Instance == 0 })
-	s.ingest.AddOutcomes(s.reporters[client], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: rows})
+	rows = slices.DeleteFunc(rows, func(r outcome.InstanceCounts) bool { return r.Instance == 0 })
+	s.ingest.AddOutcomes(s.reporters[client], evidence.Batch{Sequence: uint64(s.elapsed + 1), Instances: rows})
 }
 
 // failFirst makes the first k instances fail with probability p from the second onset on.

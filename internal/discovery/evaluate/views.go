@@ -13,29 +13,28 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Published is a service's endpoint list (view) after [Evaluator.Publish], and how it changed.
-type Published struct {
+// PublishResult is a service's view after [Evaluator.Publish], and how it changed. The embedded
+// Result is the view with no changes deferred, and the fraction guard's results.
+type PublishResult struct {
 	View *view.Service
 	// Changed reports whether View is a new version.
 	Changed bool
-	// Kind classifies the change.
-	Kind viewdiff.ChangeKind
-	// Deferred reports that non-urgent changes were left out. Call Publish with all set within a
-	// second.
+	Kind    viewdiff.ChangeKind
+	// Deferred reports that non-urgent changes were left out. The caller must publish them within a
+	// second, by calling Publish with includeNonUrgent=true.
 	Deferred bool
-	assemble.Assembly
+	assemble.Result
 }
 
-// Publish updates a service's view. Unless all is set, it includes only urgent changes, which move
-// traffic away from failures. It also includes everything if an instance exited while its planned
-// removal was deferred, so that changes are not reordered.
-func (e *Evaluator) Publish(name string, all bool) Published {
+// Publish updates a service's view. Urgent changes, which move traffic away from failures, are always
+// included. Other changes may be deferred unless includeNonUrgent is true.
+func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	s := e.services[name]
 	if s == nil {
-		return Published{}
+		return PublishResult{}
 	}
-	out := Published{Assembly: s.assemble()}
-	target := &out.Assembly.View
+	out := PublishResult{Result: s.assemble()}
+	target := &out.Result.View
 	target.Empty = target.Empty || (s.removalConfirmed || s.evicted) && len(target.Endpoints) == 0
 	// The new attributes are set last, so that the digests below compare only the other content.
 	if s.published != nil {
@@ -43,25 +42,26 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	}
 	attributes := s.attributes()
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
-	diff := out.Assembly.DiffFrom(s.published)
-	diff.Seal()
+	diff := out.Result.DiffFrom(s.published)
+	diff.StoreDigest()
 	switch {
 	case s.published != nil && s.published.Sum == target.Sum && sameAttributes:
-		s.deferred = nil
+		s.deferredIDs = nil
 		if out.View = s.published; out.View.Shed { // the deferred changes no longer apply
-			e.issue(s, target)
+			e.setPublished(s, target)
 			out.View, out.Changed, out.Kind = target, true, viewdiff.Adds
 		}
 		return out
-	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.routed) && !s.allTerminating():
+	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.hasRoute) && !s.allTerminating():
 		return out // no instances known yet; do not publish an empty view
 	}
 	if s.published != nil {
 		removed := diff.Removed()
-		if !all && !s.exitedBeforeRemoval(removed) {
-			urgentDiff := diff.Urgent(s.planned)
+		// If an instance exited before its planned removal, publish everything to keep changes in order.
+		if !includeNonUrgent && !s.exitedBeforeRemoval(removed) {
+			urgentDiff := diff.Urgent(s.isRemovalPlanned)
 			urgent := urgentDiff.View()
-			viewdiff.Seal(urgent, s.published)
+			viewdiff.StoreDigest(urgent, s.published)
 			if out.Deferred = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
 				urgent.Sum == target.Sum && !sameAttributes; out.Deferred {
 				s.deferRemovals(removed)
@@ -77,42 +77,40 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 			target.Shed = out.Deferred && e.Shedding
 		}
 	}
-	target.Removed = s.removals(diff.Removed())
+	target.Removed = s.removalReasons(diff.Removed())
 	if !out.Deferred {
-		s.deferred = nil
+		s.deferredIDs = nil
 	}
 	if out.Deferred { // the new shares may refer to deferred endpoints
 		attributes.Shares = s.published.Shares
 	}
 	viewdiff.SetAttributes(target, attributes)
-	out.Kind = diff.Kind(s.planned)
-	e.issue(s, target)
+	out.Kind = diff.Kind(s.isRemovalPlanned)
+	e.setPublished(s, target)
 	out.View, out.Changed = target, true
 	return out
 }
 
-// SetEvicted records whether a service lost instances on a revoked or retired host and still lacks
-// their replacements. If so, clients are told to accept an empty endpoint list, because with their
-// previous endpoints they would keep calling that host.
+// SetEvicted records whether a service is waiting to replace instances from a revoked or retired
+// host. While it is, clients accept an empty view, so that they stop calling that host.
 func (e *Evaluator) SetEvicted(name string, evicted bool) {
 	if s := e.services[name]; s != nil && s.evicted != evicted {
 		s.evicted, s.routeChanged = evicted, true
-		e.Touch(name)
+		e.MarkDirty(name)
 	}
 }
 
 // attributes returns the policy and routing settings to publish with the service's endpoints.
 func (s *service) attributes() view.Attributes {
-	a := s.declared
-	a.Tags, a.Shares, a.GuardFloor = s.tags, s.shares, s.assembler.Floor()
+	a := s.policyAttrs
+	a.Tags, a.Shares, a.GuardFloor = s.tags, s.shares, s.assembler.GuardFloor()
 	return a
 }
 
-// removals returns the reasons why endpoints are no longer listed.
-func (s *service) removals(removed []view.Endpoint) (out []view.Removal) {
+func (s *service) removalReasons(removed []view.Endpoint) (out []view.Removal) {
 	for _, e := range removed {
 		reason := view.RemovedBySource
-		if s.deferred[e.ID] || s.planned(e.ID) {
+		if s.deferredIDs[e.ID] || s.isRemovalPlanned(e.ID) {
 			reason = view.RemovedByPlan
 		}
 		out = append(out, view.Removal{ID: e.ID, Reason: reason})
@@ -120,11 +118,11 @@ func (s *service) removals(removed []view.Endpoint) (out []view.Removal) {
 	return out
 }
 
-// issue assigns v the next version and makes it the published view.
-func (e *Evaluator) issue(s *service, v *view.Service) {
+// setPublished assigns v the next version and makes it the service's published view.
+func (e *Evaluator) setPublished(s *service, v *view.Service) {
 	v.Version, v.Epoch = e.Version, e.Epoch
-	e.counter++
-	v.Version.Counter = e.counter
+	e.viewCounter++
+	v.Version.Counter = e.viewCounter
 	s.published = v
 }
 
@@ -142,7 +140,7 @@ func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 		}
 		v := *s.published
 		v.Removed = nil
-		e.issue(s, &v)
+		e.setPublished(s, &v)
 		reissued = append(reissued, &v)
 	}
 	return reissued
@@ -151,29 +149,30 @@ func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 // allTerminating reports whether all remaining instances are stopping as planned. A view is then
 // published even if empty, so that clients with an older one can acknowledge the removals.
 func (s *service) allTerminating() bool {
-	return s.routed && slices.ContainsFunc(s.instances, func(x *instance) bool { return x.row.Terminating && !x.row.Gone }) &&
-		!slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.row.Terminating && !x.row.Gone })
+	return s.hasRoute && slices.ContainsFunc(s.instances, func(x *instance) bool { return x.record.Terminating && !x.record.Gone }) &&
+		!slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.record.Terminating && !x.record.Gone })
 }
 
-// planned reports whether an instance's removal is planned: it is terminating, or its revision is no
-// longer routed. s.instances must be sorted.
-func (s *service) planned(id string) bool {
-	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
+// isRemovalPlanned reports whether an instance is terminating, or its revision is no longer routed.
+// s.instances must be sorted.
+func (s *service) isRemovalPlanned(id string) bool {
+	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
 	if !found {
 		return false // removed by its source
 	}
-	row := &s.instances[i].row
-	return row.Terminating || !s.routes(row.Revision)
+	row := &s.instances[i].record
+	routed := slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, row.Revision) })
+	return row.Terminating || !routed
 }
 
 // deferRemovals remembers which endpoints are leaving on purpose but stay published for now.
 func (s *service) deferRemovals(removed []view.Endpoint) {
 	for _, e := range removed {
-		if e.InRotation() && s.planned(e.ID) && !s.exited(e.ID) {
-			if s.deferred == nil {
-				s.deferred = map[string]bool{}
+		if e.InRotation() && s.isRemovalPlanned(e.ID) && !s.exited(e.ID) {
+			if s.deferredIDs == nil {
+				s.deferredIDs = map[string]bool{}
 			}
-			s.deferred[e.ID] = true
+			s.deferredIDs[e.ID] = true
 		}
 	}
 }
@@ -181,43 +180,38 @@ func (s *service) deferRemovals(removed []view.Endpoint) {
 // exitedBeforeRemoval reports whether an instance exited before its planned removal was published.
 func (s *service) exitedBeforeRemoval(removed []view.Endpoint) bool {
 	return slices.ContainsFunc(removed, func(e view.Endpoint) bool {
-		return e.InRotation() && s.exited(e.ID) && (s.deferred[e.ID] || s.planned(e.ID))
+		return e.InRotation() && s.exited(e.ID) && (s.deferredIDs[e.ID] || s.isRemovalPlanned(e.ID))
 	})
 }
 
+// exited reports whether an instance has exited or is unknown. s.instances must be sorted.
 func (s *service) exited(id string) bool {
-	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
-	return !found || s.instances[i].row.Gone
+	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
+	return !found || s.instances[i].record.Gone
 }
 
-// routes reports whether the service's route allows traffic to the revision.
-func (s *service) routes(revision string) bool {
-	return slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, revision) })
-}
-
-// service contains a service's instances and view state. members caches the assembler's input, so
-// that building a view need not visit every instance.
+// service holds a service's instances, its settings and its published view.
 type service struct {
 	name         string
 	params       *eligibility.Params
-	profileSince int64 // tick at which the enabled health signals last changed
+	profileSince int64 // tick at which the capability profile last changed
 	assembler    assemble.Assembler
 	route        routetable.Route
-	routed       bool            // SetRoute has been called
-	declared     view.Attributes // from the policy
+	hasRoute     bool // SetRoute has been called
+	policyAttrs  view.Attributes
 	region       string
 	tags         []view.Tag
 	shares       []view.Share
-	instances    []*instance       // sorted by ID in refreshMembers
-	members      []assemble.Member // parallel to instances
-	needsRebuild bool              // the set of instances or the contract changed
+	instances    []*instance         // sorted by ID in refreshViewInputs
+	viewInputs   []assemble.Instance // cached endpoint and health of each element of instances
+	needsRebuild bool                // the set of instances or the contract changed
 	routeChanged bool
-	stale        []*instance // instances whose member is out of date
+	stale        []*instance // instances whose element of viewInputs is out of date
 	published    *view.Service
-	deferred     map[string]bool // IDs of instances whose planned removal is deferred
+	deferredIDs  map[string]bool // IDs of instances whose planned removal is not published yet
 
-	removalConfirmed bool // see Evaluator.ConfirmRemoval
-	evicted          bool // see Evaluator.SetEvicted
+	removalConfirmed bool // an instance is verified to be gone, so the view may be empty
+	evicted          bool // instances on a revoked or retired host are not replaced yet
 }
 
 // invalidate marks an instance as changed, so that the next view recomputes its endpoint.
@@ -228,31 +222,32 @@ func (s *service) invalidate(x *instance) {
 }
 
 // assemble builds the service's view, incrementally if possible.
-func (s *service) assemble() assemble.Assembly {
+func (s *service) assemble() assemble.Result {
 	full := s.needsRebuild || s.routeChanged
-	changed := s.refreshMembers()
+	changed := s.refreshViewInputs()
 	if !full {
-		if a, ok := s.assembler.Amend(s.members, changed); ok {
+		if a, ok := s.assembler.AssembleIncremental(s.viewInputs, changed); ok {
 			return a
 		}
 	}
 	s.routeChanged = false
-	return s.assembler.Assemble(s.route, s.members)
+	return s.assembler.Assemble(s.route, s.viewInputs)
 }
 
-// refreshMembers copies instance state to s.members. It returns the changed indexes, or nil for all.
-func (s *service) refreshMembers() (changed []int32) {
+// refreshViewInputs updates the cached endpoint and health of the instances that changed, and returns
+// their indexes. It returns nil after rebuilding the whole cache.
+func (s *service) refreshViewInputs() (changed []int32) {
 	if s.needsRebuild {
-		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.row.ID, b.row.ID) })
-		s.members = slices.Grow(s.members[:0], len(s.instances))[:len(s.instances)]
+		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.record.ID, b.record.ID) })
+		s.viewInputs = slices.Grow(s.viewInputs[:0], len(s.instances))[:len(s.instances)]
 		for i, x := range s.instances {
 			x.index = int32(i)
-			s.members[i] = s.member(x)
+			s.viewInputs[i] = s.viewInput(x)
 		}
 	}
 	for _, x := range s.stale {
 		if x.stale = false; !s.needsRebuild {
-			s.members[x.index] = s.member(x)
+			s.viewInputs[x.index] = s.viewInput(x)
 			changed = append(changed, x.index)
 		}
 	}
@@ -260,20 +255,20 @@ func (s *service) refreshMembers() (changed []int32) {
 	return changed
 }
 
-// member returns an instance's endpoint and health, in the form from which views are built.
-func (s *service) member(x *instance) assemble.Member {
-	return assemble.Member{
+// viewInput returns an instance's endpoint and health, in the form from which views are built.
+func (s *service) viewInput(x *instance) assemble.Instance {
+	return assemble.Instance{
 		Endpoint: view.Endpoint{
-			ID: x.row.ID, Revision: x.row.Revision, Address: x.row.Address, Region: s.region, Zone: x.row.Zone,
-			Weight: int(x.state.Weight), Verdict: verdicts[x.state.Verdict],
+			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
+			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
 			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self,
 		},
-		Ramp: int(x.state.RampWeight(s.params)), Settled: x.state.RampDone(s.params),
-		EverReady: x.row.EverReady, Terminating: x.row.Terminating, Removed: x.row.Gone, Overridden: x.overridden,
+		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
+		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone, Overridden: x.overridden,
 	}
 }
 
-var verdicts = [...]view.Verdict{
+var viewVerdicts = [...]view.Verdict{
 	eligibility.Unknown: view.Unknown, eligibility.Eligible: view.Eligible,
 	eligibility.Degraded: view.Degraded, eligibility.Ineligible: view.Ineligible,
 }
@@ -283,13 +278,13 @@ type InstanceStatus struct {
 	registry.Instance
 	Verdict          view.Verdict
 	Rule             eligibility.Rule
-	Since            int64 // tick
-	Weight           int   // thousandths, before the ramp
-	Ramp             int   // thousandths
+	Since            int64 // tick at which Verdict or Rule last changed
+	Weight           int   // traffic weight, 0 to 1000, not counting slow start
+	Ramp             int   // fraction of Weight that slow start allows, in thousandths
 	Explanation      eligibility.Explanation
-	Flaps            int // evidence-based rotation changes in the last ten minutes
+	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
 	Confidence       eligibility.Confidence
-	QuarantinedUntil int64 // tick; 0 if not quarantined
+	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
 }
 
 // Statuses returns the status of a service's instances, sorted by ID.
@@ -317,8 +312,8 @@ func (e *Evaluator) Status(handle uint32) (InstanceStatus, bool) {
 
 func (e *Evaluator) status(s *service, x *instance) InstanceStatus {
 	st := InstanceStatus{
-		Instance: x.row, Verdict: verdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
-		Weight: int(x.state.Weight), Ramp: int(x.state.RampWeight(s.params)), Explanation: x.state.Explain(s.params, e.now), Flaps: x.state.RecentFlaps(e.now),
+		Instance: x.record, Verdict: viewVerdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
+		Weight: int(x.state.Weight), Ramp: int(x.state.SlowStartWeight(s.params)), Explanation: x.state.Explain(s.params, e.now), Flaps: x.state.RecentFlaps(e.now),
 		Confidence: x.state.Confidence(s.params, e.now),
 	}
 	if x.state.Quarantine.Until > e.now {
@@ -327,44 +322,45 @@ func (e *Evaluator) status(s *service, x *instance) InstanceStatus {
 	return st
 }
 
-// TrippedGuards returns a service's request groups and zones that have too few healthy instances.
-func (e *Evaluator) TrippedGuards(name string) []assemble.TrippedGuard {
+// ActiveGuards returns the fraction guard's state for each of a service's request groups and zones
+// that has too few healthy instances.
+func (e *Evaluator) ActiveGuards(name string) []assemble.ActiveGuard {
 	if s := e.services[name]; s != nil {
-		return s.assembler.TrippedGuards()
+		return s.assembler.ActiveGuards()
 	}
 	return nil
 }
 
-// Decide accepts or declines the ejections that await an operator's approval, for one class of a
-// service's requests (group) in one zone. It returns false if there are none.
-func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
-	s := e.services[name]
+// DecideEjections accepts or declines the ejections that the fraction guard is holding for an
+// operator's approval, in one request group and zone. It returns false if there are none.
+func (e *Evaluator) DecideEjections(serviceName, group, zone string, d assemble.Decision) bool {
+	s := e.services[serviceName]
 	if s == nil || !s.assembler.Decide(group, zone, d) {
 		return false
 	}
-	e.touched[name] = true
+	e.dirty[serviceName] = true
 	return true
 }
 
-// Restore loads what an earlier leader saved about a service's zone with too few healthy instances.
-func (e *Evaluator) Restore(name string, g assemble.TrippedGuard) {
-	e.service(name).assembler.Restore(g)
+// RestoreGuard loads fraction guard state that an earlier leader saved for a service.
+func (e *Evaluator) RestoreGuard(serviceName string, g assemble.ActiveGuard) {
+	e.service(serviceName).assembler.Restore(g)
 }
 
-// Counts returns the number of a service's instances with each verdict.
-func (e *Evaluator) Counts(name string) map[view.Verdict]int {
+// VerdictCounts returns the number of a service's instances with each verdict.
+func (e *Evaluator) VerdictCounts(name string) map[view.Verdict]int {
 	out := map[view.Verdict]int{}
 	for _, x := range e.instancesOf(name) {
-		out[verdicts[x.state.Verdict]]++
+		out[viewVerdicts[x.state.Verdict]]++
 	}
 	return out
 }
 
 // BlockedEjections counts a service's failing instances by the rule that keeps them in rotation.
-func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
-	out := map[eligibility.Blocker]int{}
+func (e *Evaluator) BlockedEjections(name string) map[eligibility.EjectionBlocker]int {
+	out := map[eligibility.EjectionBlocker]int{}
 	for _, x := range e.instancesOf(name) {
-		if b := x.state.Blocker(x.service.params, e.now); b != eligibility.NotBlocked {
+		if b := x.state.EjectionBlocker(x.service.params, e.now); b != eligibility.NotBlocked {
 			out[b]++
 		}
 	}
@@ -375,7 +371,7 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
 // total in rotation.
 func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 	for _, x := range e.instancesOf(name) {
-		if x.row.Gone || x.row.Terminating || !x.row.EverReady || x.state.Verdict == eligibility.Ineligible {
+		if x.record.Gone || x.record.Terminating || !x.record.EverReady || x.state.Verdict == eligibility.Ineligible {
 			continue
 		}
 		inRotation++
@@ -386,8 +382,9 @@ func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 	return stale, inRotation
 }
 
-// ReceivedSignals returns the health signals ever received for a service's instances. conclusive is
-// true if some instance has run long enough, since the enabled signals changed, for all to arrive.
+// ReceivedSignals returns the kinds of evidence ever received for a service's instances. conclusive
+// is true if an instance has run long enough under the current capability profile for every kind to
+// arrive.
 func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclusive bool) {
 	s := e.services[name]
 	if s == nil {
@@ -396,7 +393,7 @@ func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclus
 	for _, x := range s.instances {
 		p = p.With(x.state.ReceivedSignals())
 		from := max(x.state.RegisteredAt, s.profileSince)
-		conclusive = conclusive || x.row.Listening && !x.row.Terminating && !x.row.Gone && e.now-from > int64(s.params.StaleAfter)
+		conclusive = conclusive || x.record.Listening && !x.record.Terminating && !x.record.Gone && e.now-from > int64(s.params.StaleAfter)
 	}
 	return p, conclusive
 }

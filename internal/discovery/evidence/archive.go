@@ -13,68 +13,69 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// Archive stores ticks (one second of health evidence each) in a bucket, several to a file, and reads
-// them back. While the bucket is unavailable it buffers up to maxPending, dropping the oldest.
+// Archive stores evidence in object storage, several ticks to a file, and reads it back. While
+// storage is unavailable, it buffers the newest maxPendingTicks ticks.
 type Archive struct {
 	bucket bucket.Bucket
 	prefix string
 
-	mu      sync.Mutex
-	pending []Tick
-	names   HandleMap[InstanceRef] // instances in the pending ticks
-	dropped uint64
-	since   int // ticks added since a flush was last due
+	mu           sync.Mutex
+	pending      []Tick
+	instances    HandleMap[InstanceRef] // instances in the pending ticks
+	droppedTicks uint64
+	sinceFlush   int // ticks added since a flush was last due
 }
 
 const (
-	// FlushEvery is the maximum number of ticks between flushes.
-	FlushEvery = 30
-	maxPending = 600
+	// TicksPerFlush is how many ticks of evidence an Archive collects before a write is due.
+	TicksPerFlush   = 30
+	maxPendingTicks = 600 // limit of the Archive's buffer
 )
 
-// NewArchive returns the archive in b for the store whose unique ID is incarnation.
-func NewArchive(b bucket.Bucket, incarnation string) *Archive {
-	return &Archive{bucket: b, prefix: "evidence/" + incarnation + "/"}
+// NewArchive returns an Archive that keeps its files in b, under a prefix for the given store ID.
+func NewArchive(b bucket.Bucket, storeID string) *Archive {
+	return &Archive{bucket: b, prefix: "evidence/" + storeID + "/"}
 }
 
-// Add buffers one second of evidence and reports whether Flush is due. lookup names its instances.
+// Add buffers one tick's evidence and reports whether Flush is due. lookup resolves numeric instance
+// IDs.
 func (a *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, r := range t.Rows {
-		if a.names.Get(r.Instance) != nil {
+	for _, r := range t.Instances {
+		if a.instances.Get(r.Instance) != nil {
 			continue
 		}
 		if n, ok := lookup(r.Instance); ok {
-			a.names.Set(r.Instance, &n)
+			a.instances.Set(r.Instance, &n)
 		}
 	}
 	a.pending = append(a.pending, t)
-	if over := len(a.pending) - maxPending; over > 0 {
-		a.pending, a.dropped = append([]Tick(nil), a.pending[over:]...), a.dropped+uint64(over)
+	if over := len(a.pending) - maxPendingTicks; over > 0 {
+		a.pending, a.droppedTicks = append([]Tick(nil), a.pending[over:]...), a.droppedTicks+uint64(over)
 	}
-	if a.since++; a.since < FlushEvery {
+	if a.sinceFlush++; a.sinceFlush < TicksPerFlush {
 		return false
 	}
-	a.since = 0 // also limits retries while the bucket is unavailable
+	a.sinceFlush = 0 // also limits retries while the bucket is unavailable
 	return true
 }
 
-// Dropped returns the seconds of evidence that were lost because the bucket was unavailable.
-func (a *Archive) Dropped() uint64 {
+// DroppedTicks returns how many ticks of evidence were lost because object storage was unavailable.
+func (a *Archive) DroppedTicks() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.dropped
+	return a.droppedTicks
 }
 
-// Pending returns the seconds of evidence that are not yet written to the bucket.
-func (a *Archive) Pending() int {
+// PendingTicks returns how many ticks of evidence are not yet written to object storage.
+func (a *Archive) PendingTicks() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.pending)
 }
 
-// Flush writes the buffered evidence to the bucket as one file. On error it remains buffered.
+// Flush writes the buffered evidence to object storage as one file. On error it remains buffered.
 func (a *Archive) Flush(ctx context.Context) error {
 	a.mu.Lock()
 	s := Segment{Incarnation: strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), Ticks: a.pending}
@@ -99,9 +100,9 @@ func (a *Archive) Flush(ctx context.Context) error {
 	}
 	a.pending = append([]Tick(nil), a.pending...)
 	left := a.instancesIn(a.pending) // ticks added during the write
-	a.names = HandleMap[InstanceRef]{}
+	a.instances = HandleMap[InstanceRef]{}
 	for _, n := range left {
-		a.names.Set(n.Handle, &n)
+		a.instances.Set(n.Handle, &n)
 	}
 	return nil
 }
@@ -110,8 +111,8 @@ func (a *Archive) Flush(ctx context.Context) error {
 func (a *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
 	var seen HandleMap[InstanceRef]
 	for _, t := range ticks {
-		for _, r := range t.Rows {
-			if n := a.names.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
+		for _, r := range t.Instances {
+			if n := a.instances.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
 				seen.Set(r.Instance, n)
 				out = append(out, *n)
 			}
@@ -124,7 +125,7 @@ func segmentName(prefix string, first, last int64) string {
 	return fmt.Sprintf("%s%020d-%020d", prefix, first, last)
 }
 
-// parseSegmentName returns the tick range in a segment's name.
+// parseSegmentName returns the first and last tick numbers in an archive file's name.
 func parseSegmentName(name, prefix string) (first, last int64, ok bool) {
 	a, b, found := strings.Cut(strings.TrimPrefix(name, prefix), "-")
 	first, errA := strconv.ParseInt(a, 10, 64)
@@ -132,16 +133,17 @@ func parseSegmentName(name, prefix string) (first, last int64, ok bool) {
 	return first, last, found && errA == nil && errB == nil && first <= last
 }
 
-// Retained is evidence read from an [Archive].
-type Retained struct {
-	Ticks []Tick
-	Names map[uint32]InstanceRef // the instances in Ticks, by handle
-	// Last is the number of the newest tick. For [Archive.Load] it includes unreadable segments.
-	Last int64
+// LoadResult is evidence read from an [Archive].
+type LoadResult struct {
+	Ticks     []Tick
+	Instances map[uint32]InstanceRef // the instances in Ticks, by numeric ID
+	// LastTick is the highest tick number found. [Archive.Load] takes it from the file names, so that
+	// tick may be missing from Ticks.
+	LastTick int64
 }
 
-// Last returns the number of the newest stored tick, or 0 if there is none.
-func (a *Archive) Last(ctx context.Context) (last int64, err error) {
+// LastTick returns the highest tick number in the archive's files, or 0 if there are no files.
+func (a *Archive) LastTick(ctx context.Context) (last int64, err error) {
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return 0, fmt.Errorf("cannot list health data files: %w", err)
@@ -154,10 +156,10 @@ func (a *Archive) Last(ctx context.Context) (last int64, err error) {
 	return last, nil
 }
 
-// Load returns the stored evidence with tick numbers above since. If some files are unreadable, it
+// Load returns the stored evidence that is newer than cutoffTick. If some files are unreadable, it
 // returns the rest along with an error.
-func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
-	out := Retained{Names: map[uint32]InstanceRef{}}
+func (a *Archive) Load(ctx context.Context, cutoffTick int64) (LoadResult, error) {
+	out := LoadResult{Instances: map[uint32]InstanceRef{}}
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return out, fmt.Errorf("cannot list health data files: %w", err)
@@ -168,8 +170,8 @@ func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 		if !ok {
 			continue
 		}
-		out.Last = max(out.Last, last)
-		if last <= since {
+		out.LastTick = max(out.LastTick, last)
+		if last <= cutoffTick {
 			continue
 		}
 		s, err := a.read(ctx, info.Name)
@@ -178,10 +180,10 @@ func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 			continue
 		}
 		for _, n := range s.Instances {
-			out.Names[n.Handle] = n
+			out.Instances[n.Handle] = n
 		}
 		for _, t := range s.Ticks {
-			if t.Number > since {
+			if t.Number > cutoffTick {
 				out.Ticks = append(out.Ticks, t)
 			}
 		}
@@ -202,9 +204,9 @@ func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
 	return s, nil
 }
 
-// Trim deletes the files whose evidence all predates tick number oldest. It then deletes more files,
-// earliest first, until no more than maxBytes are left.
-func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
+// Trim deletes the files whose evidence is all older than cutoffTick. It then deletes more files,
+// oldest first, until no more than maxBytes are left.
+func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return fmt.Errorf("cannot list health data files: %w", err)
@@ -215,7 +217,7 @@ func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 	}
 	for _, info := range list { // sorted by name, so oldest first
 		_, last, ok := parseSegmentName(info.Name, a.prefix)
-		if !ok || last >= oldest && size <= maxBytes {
+		if !ok || last >= cutoffTick && size <= maxBytes {
 			continue
 		}
 		if err := a.bucket.Delete(ctx, info.Name); err != nil {
@@ -226,11 +228,13 @@ func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 	return nil
 }
 
-// LoadService returns one service's evidence after tick since, including pending ticks. It decodes
-// one segment at a time. If some are unreadable, it returns the rest along with an error.
-func (a *Archive) LoadService(ctx context.Context, since int64, service string) (Retained, error) {
-	out := Retained{Names: map[uint32]InstanceRef{}}
-	waiting, names := a.snapshotPending()
+// LoadService returns one service's evidence that is newer than cutoffTick, whether stored or still
+// buffered. If some files are unreadable, it returns the rest along with an error.
+func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service string) (LoadResult, error) {
+	out := LoadResult{Instances: map[uint32]InstanceRef{}}
+	a.mu.Lock()
+	waiting, instances := slices.Clone(a.pending), a.instancesIn(a.pending)
+	a.mu.Unlock()
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		err = fmt.Errorf("cannot list health data files: %w", err)
@@ -238,7 +242,7 @@ func (a *Archive) LoadService(ctx context.Context, since int64, service string) 
 	errs := []error{err}
 	for _, info := range list {
 		_, last, ok := parseSegmentName(info.Name, a.prefix)
-		if !ok || last <= since {
+		if !ok || last <= cutoffTick {
 			continue
 		}
 		s, err := a.read(ctx, info.Name)
@@ -249,38 +253,32 @@ func (a *Archive) LoadService(ctx context.Context, since int64, service string) 
 			errs = append(errs, err)
 			continue
 		}
-		out.appendTicks(s.Ticks, s.Instances, since, service)
+		out.appendTicks(s.Ticks, s.Instances, cutoffTick, service)
 	}
-	out.appendTicks(waiting, names, max(since, out.Last), service)
+	out.appendTicks(waiting, instances, max(cutoffTick, out.LastTick), service)
 	return out, errors.Join(errs...)
 }
 
-// snapshotPending returns a copy of the unwritten ticks and their instances.
-func (a *Archive) snapshotPending() (ticks []Tick, names []InstanceRef) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return slices.Clone(a.pending), a.instancesIn(a.pending)
-}
-
-// appendTicks adds one service's evidence from the ticks numbered above since. names gives each
-// instance's service. Empty ticks are kept, so that a quiet second does not look like lost data.
-func (o *Retained) appendTicks(ticks []Tick, names []InstanceRef, since int64, service string) {
+// appendTicks adds one service's evidence from the ticks newer than cutoffTick. It finds the
+// service's numeric instance IDs in instances.
+func (o *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTick int64, service string) {
 	inService := map[uint32]bool{}
-	for _, n := range names {
+	for _, n := range instances {
 		if n.Service == service {
-			inService[n.Handle], o.Names[n.Handle] = true, n
+			inService[n.Handle], o.Instances[n.Handle] = true, n
 		}
 	}
 	for _, t := range ticks {
-		if t.Number <= since {
+		if t.Number <= cutoffTick {
 			continue
 		}
 		own := Tick{Number: t.Number, NewLeader: t.NewLeader}
-		for _, r := range t.Rows {
+		for _, r := range t.Instances {
 			if inService[r.Instance] {
-				own.Rows = append(own.Rows, r)
+				own.Instances = append(own.Instances, r)
 			}
 		}
-		o.Ticks, o.Last = append(o.Ticks, own), max(o.Last, t.Number)
+		// Keep empty ticks, so that a quiet second does not look like lost data.
+		o.Ticks, o.LastTick = append(o.Ticks, own), max(o.LastTick, t.Number)
 	}
 }

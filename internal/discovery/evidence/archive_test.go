@@ -52,8 +52,8 @@ func TestArchive_LoadsInOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := cmp.Diff(all, got.Ticks); d != "" || got.Last != 90 || len(got.Names) != 3 {
-		t.Errorf("last %d, %d names:\n%s", got.Last, len(got.Names), d)
+	if d := cmp.Diff(all, got.Ticks); d != "" || got.LastTick != 90 || len(got.Instances) != 3 {
+		t.Errorf("last %d, %d names:\n%s", got.LastTick, len(got.Instances), d)
 	}
 	if got, err = k.Load(t.Context(), 70); err != nil || len(got.Ticks) != 20 {
 		t.Errorf("after 70: %d ticks, %v; want 20", len(got.Ticks), err)
@@ -77,8 +77,8 @@ func TestArchive_SkipsAndReportsCorruptSegment(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := k.Load(t.Context(), 0)
-	if !errors.Is(err, ErrSegment) || len(got.Ticks) != 60 || got.Last != 90 {
-		t.Errorf("%d ticks, last %d, %v; want 60, 90, ErrSegment", len(got.Ticks), got.Last, err)
+	if !errors.Is(err, ErrInvalidFile) || len(got.Ticks) != 60 || got.LastTick != 90 {
+		t.Errorf("%d ticks, last %d, %v; want 60, 90, ErrInvalidFile", len(got.Ticks), got.LastTick, err)
 	}
 }
 
@@ -93,23 +93,23 @@ func (unavailableBucket) Put(context.Context, string, io.Reader, bool) (bucket.I
 func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 	k, b := newTestArchive(t)
 	k.bucket = unavailableBucket{b}
-	for n := range int64(maxPending + 50) {
-		if k.Add(Tick{Number: n + 1, Rows: []TickRow{{Instance: 1}}}, lookupRef); n%100 == 99 {
+	for n := range int64(maxPendingTicks + 50) {
+		if k.Add(Tick{Number: n + 1, Instances: []InstanceEvidence{{Instance: 1}}}, lookupRef); n%100 == 99 {
 			if err := k.Flush(t.Context()); !errors.Is(err, errUnavailable) {
 				t.Fatal(err)
 			}
 		}
 	}
-	if k.Dropped() != 50 {
-		t.Errorf("Dropped = %d, want 50", k.Dropped())
+	if k.DroppedTicks() != 50 {
+		t.Errorf("Dropped = %d, want 50", k.DroppedTicks())
 	}
 	k.bucket = b
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	got, err := k.Load(t.Context(), 0)
-	if err != nil || len(got.Ticks) != maxPending || got.Ticks[0].Number != 51 || len(got.Names) != 1 {
-		t.Errorf("%d ticks from %d, %d names, %v", len(got.Ticks), got.Ticks[0].Number, len(got.Names), err)
+	if err != nil || len(got.Ticks) != maxPendingTicks || got.Ticks[0].Number != 51 || len(got.Instances) != 1 {
+		t.Errorf("%d ticks from %d, %d names, %v", len(got.Ticks), got.Ticks[0].Number, len(got.Instances), err)
 	}
 }
 
@@ -125,8 +125,8 @@ func (s hookBucket) Put(ctx context.Context, name string, r io.Reader, once bool
 
 func TestArchive_AddDuringFlushKeepsNames(t *testing.T) {
 	k, b := newTestArchive(t)
-	k.bucket = hookBucket{b, func() { k.Add(Tick{Number: 2, Rows: []TickRow{{Instance: 1}, {Instance: 2}}}, lookupRef) }}
-	k.Add(Tick{Number: 1, Rows: []TickRow{{Instance: 1}}}, lookupRef)
+	k.bucket = hookBucket{b, func() { k.Add(Tick{Number: 2, Instances: []InstanceEvidence{{Instance: 1}, {Instance: 2}}}, lookupRef) }}
+	k.Add(Tick{Number: 1, Instances: []InstanceEvidence{{Instance: 1}}}, lookupRef)
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -134,8 +134,8 @@ func TestArchive_AddDuringFlushKeepsNames(t *testing.T) {
 	if err := k.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := k.Load(t.Context(), 1); err != nil || len(got.Ticks) != 1 || len(got.Names) != 2 {
-		t.Errorf("%d ticks, %d names, %v; want 1 and 2", len(got.Ticks), len(got.Names), err)
+	if got, err := k.Load(t.Context(), 1); err != nil || len(got.Ticks) != 1 || len(got.Instances) != 2 {
+		t.Errorf("%d ticks, %d names, %v; want 1 and 2", len(got.Ticks), len(got.Instances), err)
 	}
 }
 

@@ -15,11 +15,11 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 		in.AddProbes(prober, []ProbeResult{{Instance: h, Result: eligibility.Refused}})
 	}
 	x := NewReporter("x")
-	in.AddOutcomes(x, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
+	in.AddOutcomes(x, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
 	refuse(1, 1)
 	refuse(1, 3)
-	var sealed []TickRow
-	in.SealEarly(func(r TickRow) bool {
+	var sealed []InstanceEvidence
+	in.EmitEarly(func(r InstanceEvidence) bool {
 		if r.Instance == 1 {
 			sealed = append(sealed, r)
 		}
@@ -28,10 +28,10 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	if len(sealed) != 1 || len(sealed[0].Probes) != 1 || sealed[0].Outcomes[0].Failed != 3 {
 		t.Fatalf("sealed early: %+v", sealed)
 	}
-	in.AddOutcomes(x, Batch{Number: 2, Rows: []outcome.Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
+	in.AddOutcomes(x, Batch{Sequence: 2, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
 	refuse(2, 1)
-	in.SealEarly(func(r TickRow) bool { t.Errorf("row sealed twice in one tick: %+v", r); return true })
-	first, next := in.Seal(), in.Seal()
+	in.EmitEarly(func(r InstanceEvidence) bool { t.Errorf("row sealed twice in one tick: %+v", r); return true })
+	first, next := in.EndTick(), in.EndTick()
 	got, _ := first.row(1)
 	if d := cmp.Diff(sealed[0].Evidence, got); d != "" {
 		t.Errorf("row (-early +tick):\n%s", d)
@@ -46,7 +46,7 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	if late.Outcomes[0].Compared != 4 || late.Outcomes[0].Expected != 0 {
 		t.Errorf("Compared = %d, Expected = %d, want 4, 0", late.Outcomes[0].Compared, late.Outcomes[0].Expected)
 	}
-	if n := len(in.Seal().Rows); n != 0 {
+	if n := len(in.EndTick().Instances); n != 0 {
 		t.Errorf("idle tick has %d rows, want 0", n)
 	}
 }
@@ -55,5 +55,5 @@ func TestSealEarly_SkipsRemovedInstance(t *testing.T) {
 	in := newIngest(2)
 	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Refused}})
 	in.RemoveInstance(1)
-	in.SealEarly(func(r TickRow) bool { t.Errorf("sealed: %+v", r); return true })
+	in.EmitEarly(func(r InstanceEvidence) bool { t.Errorf("sealed: %+v", r); return true })
 }

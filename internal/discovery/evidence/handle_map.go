@@ -8,8 +8,8 @@ const pageBits = 10 // log2 of the number of handles in a HandleMap page
 
 // page holds the values of a HandleMap for one range of consecutive handles.
 type page[T any] struct {
-	at [1 << pageBits]*T
-	n  int // non-nil values
+	values [1 << pageBits]*T
+	n      int // non-nil values
 }
 
 // Get returns the value for handle, or nil.
@@ -18,7 +18,7 @@ func (b *HandleMap[T]) Get(handle uint32) *T {
 	if int(i) >= len(b.pages) || b.pages[i] == nil {
 		return nil
 	}
-	return b.pages[i].at[handle&(1<<pageBits-1)]
+	return b.pages[i].values[handle&(1<<pageBits-1)]
 }
 
 // Set stores x for handle. A nil x deletes the entry.
@@ -34,7 +34,7 @@ func (b *HandleMap[T]) Set(handle uint32, x *T) {
 		b.pages[i] = &page[T]{}
 	}
 	p := b.pages[i]
-	at := &p.at[handle&(1<<pageBits-1)]
+	at := &p.values[handle&(1<<pageBits-1)]
 	if *at != nil {
 		p.n--
 	}

@@ -8,15 +8,15 @@ import (
 
 func TestHandleMap_MatchesMapAndFreesPages(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var b HandleMap[entry]
-		want := map[uint32]*entry{}
+		var b HandleMap[instanceBuffer]
+		want := map[uint32]*instanceBuffer{}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			h := rapid.SampledFrom([]uint32{0, 1, 1023, 1024, 5000, 100_000}).Draw(t, "handle")
 			if rapid.Bool().Draw(t, "delete") {
 				delete(want, h)
 				b.Set(h, nil)
 			} else {
-				want[h] = &entry{}
+				want[h] = &instanceBuffer{}
 				b.Set(h, want[h])
 			}
 			for _, h := range []uint32{0, 1, 1023, 1024, 5000, 100_000, 1 << 30} {

@@ -9,10 +9,10 @@ import (
 
 // streamGroup is a set of streams that share one identity.
 type streamGroup struct {
-	in        *Ingest
+	in        *Collector
 	handles   map[string]uint32
 	merger    *outcome.Merger // nil if they report directly, without a relay
-	relay     Relay
+	relay     RelayDeduplicator
 	reporters []*Reporter
 	second    uint64
 }
@@ -30,7 +30,7 @@ func newStreamGroup(n int, relayed bool) *streamGroup {
 	return c
 }
 
-// report submits one tick of observations from each stream and returns the sealed outcomes of a0.
+// report submits one tick of observations from each stream and returns the emitted outcomes of a0.
 func (c *streamGroup) report(seen func(stream int) []outcome.Observation) (out outcome.Outcomes) {
 	c.second++
 	submit := func(r *Reporter, seen []outcome.Observation) {
@@ -38,9 +38,9 @@ func (c *streamGroup) report(seen func(stream int) []outcome.Observation) (out o
 			c.merger.Add(&r.Stream, c.second, seen)
 			return
 		}
-		b := Batch{Number: c.second}
+		b := Batch{Sequence: c.second}
 		for _, s := range seen {
-			b.Rows = append(b.Rows, outcome.Row{Instance: c.handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
+			b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: c.handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
 		}
 		c.in.AddOutcomes(r, b)
 	}
@@ -50,9 +50,9 @@ func (c *streamGroup) report(seen func(stream int) []outcome.Observation) (out o
 	if c.merger != nil {
 		forward(c.in, &c.relay, c.merger, c.second, c.handles)
 	}
-	e, _ := c.in.Seal().row(c.handles["a0"])
+	e, _ := c.in.EndTick().row(c.handles["a0"])
 	for _, o := range e.Outcomes {
-		outcome.Join(&out, o)
+		outcome.Accumulate(&out, o)
 	}
 	return out
 }
@@ -68,11 +68,11 @@ func TestIdentityQuota_SharedByAllStreams(t *testing.T) {
 						return []outcome.Observation{{Instance: "a0", OK: 30, Failed: 10}, {Instance: "a1", OK: 40}}
 					})
 					if second >= 10 { // the quota has converged
-						outcome.Join(&all, o)
+						outcome.Accumulate(&all, o)
 					}
 				}
-				if n := all.OK + all.Failed; n < 9*outcome.Cap || n > 10*outcome.Cap || 5*all.Failed < n || 7*all.Failed > 2*n {
-					t.Errorf("%d results with %d failures in 10s, want about %d with a quarter failed", n, all.Failed, 10*outcome.Cap)
+				if n := all.OK + all.Failed; n < 9*outcome.MaxResultsPerClient || n > 10*outcome.MaxResultsPerClient || 5*all.Failed < n || 7*all.Failed > 2*n {
+					t.Errorf("%d results with %d failures in 10s, want about %d with a quarter failed", n, all.Failed, 10*outcome.MaxResultsPerClient)
 				}
 				if all.Reporters.Count() != 1 || all.Failing.Count() != 1 {
 					t.Errorf("%d reporters, %d failing, want 1, 1", all.Reporters.Count(), all.Failing.Count())

@@ -8,12 +8,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// successBatchTicks is how many failure-free seconds are combined into one record of evidence.
+// successBatchTicks is how many ticks of an instance's routine successes are emitted as one record.
 const successBatchTicks = 10
 
 // Instance describes an instance for which evidence is accepted.
 type Instance struct {
-	Handle  uint32
+	Handle  uint32 // numeric ID
 	ID      string
 	Service string
 	Profile eligibility.Profile
@@ -21,139 +21,134 @@ type Instance struct {
 	Probers, PreviousProbers []uint32
 }
 
-// Ingest collects health reports and groups them into one-second Ticks. It is safe for concurrent
-// use.
-type Ingest struct {
+// Collector receives evidence about instances and emits it as one [Tick] per second. It is safe for
+// concurrent use.
+type Collector struct {
 	mu             sync.Mutex
-	instances      HandleMap[entry]
+	instances      HandleMap[instanceBuffer]
 	services       map[string]*service // keyed by name; only services with instances
-	refused        []*entry            // entries with refusals that SealEarly has not checked
-	early          []TickRow           // rows of this tick sealed by SealEarly
+	refused        []*instanceBuffer   // instances with refused connections, queued for EmitEarly
+	early          []InstanceEvidence  // evidence that EmitEarly emitted in this tick
 	proberHealth   map[uint32]*eligibility.ProberHealth
-	identities     outcome.Identities
-	interval       int // probe interval in seconds
+	identities     outcome.IdentityTracker
+	probeInterval  int // seconds
 	tick           int64
-	first          int64         // first tick
-	batches        uint64        // pass counter; two passes per outcome batch
-	lastRows       int           // number of rows in the previous tick
-	resolved       []resolvedRow // scratch space for the current batch
+	firstTick      int64
+	scanID         uint64           // identifies the current scan of a client's report, to detect repeated instances
+	lastTickSize   int              // number of instances with evidence in the previous tick
+	scratch        []instanceCounts // reused by AddOutcomes
 	labelOverflows uint64
-	discarded      map[outcome.Reason]uint64
-	bytes          map[string]uint64 // bytes received, by signal
+	discarded      map[outcome.DiscardReason]uint64
+	receivedBytes  map[string]uint64 // by type of report
 }
 
-// entry buffers an instance's health evidence until it is written (sealed) into a one-second Tick.
-type entry struct {
+// instanceBuffer holds an instance's evidence until it is emitted in a [Tick].
+type instanceBuffer struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	pass           uint64 // last pass over a batch that included the instance
-	service        *service
-	early          int64 // last tick sealed early; later evidence goes to the next tick
-	self           *eligibility.SelfReport
-	callerFault    *eligibility.CallerFault // results excluded from row
-	batchStart     int64                    // first tick of the batched successes, or 0
-	unbatchedUntil int64                    // last tick without batching, after a mix of refusals and successes
-	hasOutcomes    bool                     // copy of Profile.Outcomes
-	dirty          bool
-	refused        bool // listed in Ingest.refused
+	lastScanID      uint64 // last scan of a client's report that saw the instance
+	service         *service
+	earlyTick       int64 // last tick whose evidence was emitted before the tick ended
+	selfReport      *eligibility.SelfReport
+	callerFault     *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
+	batchStart      int64                    // first tick of batchedSuccesses, or 0
+	unbatchedUntil  int64                    // successes are emitted without batching up to this tick
+	acceptsOutcomes bool                     // copy of Profile.Outcomes
+	dirty           bool
+	refused         bool // listed in Collector.refused
 
-	// Either flag seals the row in this tick. They are set on arrival so that Seal need not read
+	// If either flag is set, the evidence is emitted in this tick. The flags save EndTick from reading
 	// routine probe results and self-reports.
 	probeChanged bool // a probe failed, or is a prober's first success
-	selfChanged  bool // self differs from sealedSelf
+	selfChanged  bool // selfReport differs from lastSelfReport
 
-	row       outcome.Outcomes                      // this tick, excluding parts
-	stats     outcome.Accumulator                   // since the last sealed row
-	parts     [outcome.Dimensions]outcome.Breakdown // results of failing clients, by their zone and revision
-	counted   outcome.Counts                        // the service's total when this instance last had results
-	successes outcome.Outcomes                      // batched from earlier ticks
+	outcomes         outcome.Outcomes                         // this tick's outcomes, except those in breakdown
+	stats            outcome.Accumulator                      // request statistics not emitted yet
+	breakdown        [outcome.NumDimensions]outcome.Breakdown // outcomes of failing clients, by their zone and revision
+	lastServiceTotal outcome.Counts                           // service.total when this instance last had outcomes
+	batchedSuccesses outcome.Outcomes                         // from earlier ticks, not emitted yet
 
 	Instance
-	recent     []sealedStats  // oldest first
-	quota      *outcome.Quota // nil until needed for an identity with several streams
-	probes     []eligibility.Probe
-	passing    []uint32 // probers whose last sealed result was a success
-	sealedSelf eligibility.SelfReport
-	selfAt     int64
+	recentStats        []tickStats    // oldest first
+	quota              *outcome.Quota // caps outcomes from streams that share an identity; nil until needed
+	probes             []eligibility.Probe
+	passingProbers     []uint32 // probers whose last emitted result was a success
+	lastSelfReport     eligibility.SelfReport
+	lastSelfReportTick int64
 
-	// Initial storage for probes, passing and Probers, which saves three cache misses per probe result.
+	// Inline storage for probes, passingProbers and Probers. It saves three cache misses per result.
 	probesBuf              [4]eligibility.Probe
 	passingBuf, probersBuf [2]uint32
 }
 
-// service holds one service's request totals and buffered health evidence. A tick is one second.
+// service holds one service's request totals and buffered evidence.
 type service struct {
-	name          string
-	instances     int
-	current       outcome.Counts                     // all results of the current tick
-	total         outcome.Counts                     // all results of finished ticks
-	groups        [outcome.Dimensions][]*callerGroup // recently active callers
-	lastUnlabeled [outcome.Dimensions]int64          // last tick with a caller of unknown zone or revision
-	lastLabeled   int64                              // last tick with a caller that stated one
-	last          int64                              // last tick with any results
+	name            string
+	instances       int
+	current         outcome.Counts                        // outcomes of the current tick
+	total           outcome.Counts                        // outcomes of finished ticks, except those ignored or emitted early
+	groups          [outcome.NumDimensions][]*callerGroup // recent callers, by zone and by revision
+	lastUnlabeled   [outcome.NumDimensions]int64          // last tick with a caller of unknown zone or revision
+	lastLabeled     int64                                 // lastOutcomeTick tick with a caller of known zone or revision
+	lastOutcomeTick int64
 
-	dirty []*entry // instances with buffered evidence
-	free  []*entry // unused entries
+	dirty []*instanceBuffer // instances with buffered evidence
+	free  []*instanceBuffer // unused buffers
 
-	undeclared struct{ self, outcomes int64 } // last tick at which a disabled signal arrived
+	lastDisabled struct{ self, outcomes int64 } // last tick at which each arrived although the health contract disables it
 }
 
-// New returns an Ingest that numbers its one-second Ticks from last+1. probeInterval is in seconds.
-func New(last int64, probeInterval int) *Ingest {
-	return &Ingest{
-		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.Identities{}, interval: probeInterval, tick: last + 1, first: last + 1,
-		discarded: map[outcome.Reason]uint64{}, bytes: map[string]uint64{},
+// New returns an empty Collector whose first tick is lastTick+1. probeInterval is in seconds.
+func New(lastTick int64, probeInterval int) *Collector {
+	return &Collector{
+		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.IdentityTracker{}, probeInterval: probeInterval, tick: lastTick + 1, firstTick: lastTick + 1,
+		discarded: map[outcome.DiscardReason]uint64{}, receivedBytes: map[string]uint64{},
 	}
 }
 
 // SetInstance adds or updates an instance.
-func (in *Ingest) SetInstance(x Instance) {
+func (in *Collector) SetInstance(x Instance) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	o := in.instances.Get(x.Handle)
 	if o == nil {
-		o = in.retainService(x.Service).allocate()
-		o.counted = o.service.total
+		s := in.services[x.Service]
+		if s == nil {
+			s = &service{name: x.Service}
+			in.services[x.Service] = s
+		}
+		s.instances++
+		o = s.newBuffer()
+		o.lastServiceTotal = o.service.total
 		in.instances.Set(x.Handle, o)
-		o.probes, o.passing = o.probesBuf[:0], o.passingBuf[:0]
+		o.probes, o.passingProbers = o.probesBuf[:0], o.passingBuf[:0]
 	}
-	o.Instance, o.hasOutcomes = x, x.Profile.Outcomes
+	o.Instance, o.acceptsOutcomes = x, x.Profile.Outcomes
 	o.Probers = append(o.probersBuf[:0], x.Probers...)
 }
 
-// retainService returns the named service, creating it if needed, and increments its instance count.
-func (in *Ingest) retainService(name string) *service {
-	s := in.services[name]
-	if s == nil {
-		s = &service{name: name}
-		in.services[name] = s
-	}
-	s.instances++
-	return s
-}
+// maxBuffersPerAlloc limits how many instanceBuffers a service allocates at once.
+const maxBuffersPerAlloc = 64
 
-// maxBlock limits the number of entries that a service allocates at once.
-const maxBlock = 64
-
-// allocate returns an empty entry. Entries are allocated in blocks because a service's instances
-// are reported and sealed together, which is faster when they are adjacent in memory.
-func (s *service) allocate() *entry {
+// newBuffer returns an empty evidence buffer for one of the service's instances.
+func (s *service) newBuffer() *instanceBuffer {
 	if len(s.free) == 0 {
-		block := make([]entry, min(s.instances, maxBlock))
+		// A service's instances are processed together, which is faster if they are adjacent in memory.
+		block := make([]instanceBuffer, min(s.instances, maxBuffersPerAlloc))
 		for i := range block {
 			s.free = append(s.free, &block[i])
 		}
 	}
 	o := s.free[0]
-	s.free, *o = s.free[1:], entry{service: s}
+	s.free, *o = s.free[1:], instanceBuffer{service: s}
 	return o
 }
 
 // RemoveInstance deletes an instance. Later reports about it are discarded.
-func (in *Ingest) RemoveInstance(handle uint32) {
+func (in *Collector) RemoveInstance(handle uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if o := in.instances.Get(handle); o != nil {
-		o.Handle = 0 // the next Seal drops its evidence and frees the entry
+		o.Handle = 0 // the next EndTick drops its evidence and frees the buffer
 		in.markDirty(o)
 		in.instances.Set(handle, nil)
 		if o.service.instances--; o.service.instances == 0 {
@@ -162,8 +157,8 @@ func (in *Ingest) RemoveInstance(handle uint32) {
 	}
 }
 
-// markDirty queues an instance's buffered evidence for the next Seal.
-func (in *Ingest) markDirty(o *entry) {
+// markDirty queues an instance's buffer for processing at the end of the tick.
+func (in *Collector) markDirty(o *instanceBuffer) {
 	if !o.dirty {
 		o.dirty = true
 		o.service.dirty = append(o.service.dirty, o)
@@ -172,48 +167,48 @@ func (in *Ingest) markDirty(o *entry) {
 
 // Reasons for discarding a probe result or self-report.
 const (
-	NotAssigned      outcome.Reason = "not-assigned"      // the prober is not assigned to the instance
-	IdentityMismatch outcome.Reason = "identity-mismatch" // a self-report about another instance
-	TooOld           outcome.Reason = "too-old"           // the probe result is stale
+	NotAssigned      outcome.DiscardReason = "not-assigned"      // the prober is not assigned to the instance
+	IdentityMismatch outcome.DiscardReason = "identity-mismatch" // a self-report about another instance
+	TooOld           outcome.DiscardReason = "too-old"           // the probe result is stale
 )
 
 // Discarded returns the number of discarded health reports by reason.
-func (in *Ingest) Discarded() map[outcome.Reason]uint64 {
+func (in *Collector) Discarded() map[outcome.DiscardReason]uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return maps.Clone(in.discarded)
 }
 
-// Discard counts n health reports that the caller rejected instead of passing them to the Ingest.
-func (in *Ingest) Discard(reason outcome.Reason, n int) {
+// CountDiscarded counts n health reports that were rejected before they reached the Collector.
+func (in *Collector) CountDiscarded(reason outcome.DiscardReason, n int) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.discarded[reason] += uint64(max(n, 0))
 }
 
-// Bytes returns the totals passed to [Ingest.RecordBytes], by signal.
-func (in *Ingest) Bytes() map[string]uint64 {
+// ReceivedBytes returns the total size of the health reports received, by type of report.
+func (in *Collector) ReceivedBytes() map[string]uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return maps.Clone(in.bytes)
+	return maps.Clone(in.receivedBytes)
 }
 
-// RecordBytes adds to the number of bytes received for a signal.
-func (in *Ingest) RecordBytes(signal string, bytes uint64) {
+// AddReceivedBytes adds to the total size of the health reports of one type.
+func (in *Collector) AddReceivedBytes(reportType string, bytes uint64) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.bytes[signal] += bytes
+	in.receivedBytes[reportType] += bytes
 }
 
-// Undeclared returns the health signals that a service sent recently although its contract does not
-// enable them. ticks is how many seconds to look back. Probes never appear: they run only if enabled.
-func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
+// DisabledSignals returns the kinds of evidence that a service sent in the last windowTicks although
+// its health contract disables them. Probes never appear, because they run only if enabled.
+func (in *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.Profile) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	s := in.services[name]
 	if s == nil {
 		return p
 	}
-	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(ticks) }
-	return eligibility.Profile{Self: recent(s.undeclared.self), Outcomes: recent(s.undeclared.outcomes)}
+	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(windowTicks) }
+	return eligibility.Profile{Self: recent(s.lastDisabled.self), Outcomes: recent(s.lastDisabled.outcomes)}
 }

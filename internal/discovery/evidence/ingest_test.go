@@ -13,7 +13,7 @@ import (
 )
 
 // newIngest registers n instances of one service, assigned to probers 1 and 2.
-func newIngest(n int) *Ingest {
+func newIngest(n int) *Collector {
 	in := New(0, 5)
 	for h := range uint32(n) {
 		in.SetInstance(Instance{Handle: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.Profile{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
@@ -23,7 +23,7 @@ func newIngest(n int) *Ingest {
 
 // row returns the evidence for handle h.
 func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
-	for _, r := range t.Rows {
+	for _, r := range t.Instances {
 		if r.Instance == h {
 			return r.Evidence, true
 		}
@@ -34,24 +34,24 @@ func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
 func TestAddOutcomes_CapsReporterVolume(t *testing.T) {
 	in := newIngest(2)
 	flooder := NewReporter("loud")
-	in.AddOutcomes(flooder, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
+	in.AddOutcomes(flooder, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
 	for i := range 5 {
-		in.AddOutcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
+		in.AddOutcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
 	}
-	e, ok := in.Seal().row(1)
+	e, ok := in.EndTick().row(1)
 	if !ok || len(e.Outcomes) != 1 {
 		t.Fatalf("got %+v", e)
 	}
 	o := e.Outcomes[0]
-	if o.Failed != outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
-		t.Errorf("%d failed, %d ok, %d reporters, %d failing; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count(), outcome.Cap)
+	if o.Failed != outcome.MaxResultsPerClient || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
+		t.Errorf("%d failed, %d ok, %d reporters, %d failing; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count(), outcome.MaxResultsPerClient)
 	}
 }
 
 func TestAddOutcomes_UniformFailuresAreExpected(t *testing.T) {
 	in := newIngest(3)
-	in.AddOutcomes(NewReporter("broken"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
-	e, _ := in.Seal().row(2)
+	in.AddOutcomes(NewReporter("broken"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
+	e, _ := in.EndTick().row(2)
 	o := e.Outcomes[0]
 	if o.Expected != uint64(o.Failed)*1000 || o.Failing.Count() != 0 {
 		t.Errorf("Failed = %d, Expected = %d, %d failing reporters; want 10, 10000, 0", o.Failed, o.Expected, o.Failing.Count())
@@ -60,14 +60,14 @@ func TestAddOutcomes_UniformFailuresAreExpected(t *testing.T) {
 
 func TestAddOutcomes_FallsBackToServiceBaseline(t *testing.T) {
 	in := newIngest(3)
-	in.AddOutcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}}})
-	in.AddOutcomes(NewReporter("another"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 2, OK: 3, Failed: 1}}})
-	e, _ := in.Seal().row(1)
+	in.AddOutcomes(NewReporter("one call at a time"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}}})
+	in.AddOutcomes(NewReporter("another"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 2, OK: 3, Failed: 1}}})
+	e, _ := in.EndTick().row(1)
 	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Failing.Count() != 1 {
 		t.Errorf("outcomes = %+v, want a 25%% baseline over 10 results", o)
 	}
-	in.AddOutcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 1}}})
-	e, _ = in.Seal().row(1)
+	in.AddOutcomes(NewReporter("the only one"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 1}}})
+	e, _ = in.EndTick().row(1)
 	if o := e.Outcomes[0]; o.Compared != 0 {
 		t.Errorf("Compared = %d without peer traffic, want 0", o.Compared)
 	}
@@ -77,19 +77,19 @@ func TestIngest_DiscardsAndCountsInvalidEvidence(t *testing.T) {
 	in := newIngest(2)
 	in.SetInstance(Instance{Handle: 3, ID: "static", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
 	r := NewReporter("r")
-	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
-	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
-	in.AddOutcomes(r, Batch{Number: 6, Rows: make([]outcome.Row, outcome.MaxRows+1)})
+	in.AddOutcomes(r, Batch{Sequence: 5, Instances: []outcome.InstanceCounts{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
+	in.AddOutcomes(r, Batch{Sequence: 5, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1}}})
+	in.AddOutcomes(r, Batch{Sequence: 6, Instances: make([]outcome.InstanceCounts, outcome.MaxRows+1)})
 	in.AddProbes(3, []ProbeResult{{Instance: 1}})
 	in.AddProbes(1, []ProbeResult{{Instance: 3}, {Instance: 1, Result: 77}})
 	in.AddSelfReport(1, 2, eligibility.SelfReport{})
 	in.AddSelfReport(2, 2, eligibility.SelfReport{Dependencies: []eligibility.Permille{2000}})
 	in.AddSelfReport(3, 3, eligibility.SelfReport{})
-	want := map[outcome.Reason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
+	want := map[outcome.DiscardReason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
 	if d := cmp.Diff(want, in.Discarded()); d != "" {
 		t.Errorf("discarded: %s", d)
 	}
-	if tick := in.Seal(); len(tick.Rows) != 0 {
+	if tick := in.EndTick(); len(tick.Instances) != 0 {
 		t.Errorf("invalid evidence was sealed: %+v", tick)
 	}
 }
@@ -99,23 +99,23 @@ func TestUndeclared_ReportsRecentSignals(t *testing.T) {
 	for h, service := range []string{"s", "s", "x"} {
 		in.SetInstance(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
 	}
-	in.AddOutcomes(NewReporter("r"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
-	in.Seal()
+	in.AddOutcomes(NewReporter("r"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1}}})
+	in.EndTick()
 	in.AddSelfReport(2, 2, eligibility.SelfReport{Ready: true})
-	if got := in.Undeclared("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
+	if got := in.DisabledSignals("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
 		t.Errorf("Undeclared(s) = %v, want self-report and outcomes", got)
 	}
-	if got := in.Undeclared("x", 5); got != (eligibility.Profile{}) {
+	if got := in.DisabledSignals("x", 5); got != (eligibility.Profile{}) {
 		t.Errorf("Undeclared(x) = %v, want none", got)
 	}
-	in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 1, Rows: []MergedRow{{Instance: 3}}})
-	if got := in.Undeclared("x", 5); got != (eligibility.Profile{Outcomes: true}) {
+	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 1, Instances: []MergedOutcomes{{Instance: 3}}})
+	if got := in.DisabledSignals("x", 5); got != (eligibility.Profile{Outcomes: true}) {
 		t.Errorf("Undeclared(x) after a relayed report = %v, want outcomes", got)
 	}
 	for range 6 {
-		in.Seal()
+		in.EndTick()
 	}
-	if got := in.Undeclared("s", 5); got != (eligibility.Profile{}) {
+	if got := in.DisabledSignals("s", 5); got != (eligibility.Profile{}) {
 		t.Errorf("Undeclared(s) after expiry = %v, want none", got)
 	}
 }
@@ -124,7 +124,7 @@ func TestAddProbes_AcceptsPreviousProber(t *testing.T) {
 	in := newIngest(1)
 	in.SetInstance(Instance{Handle: 1, Service: "s", Profile: eligibility.Profile{Probe: true}, Probers: []uint32{2}, PreviousProbers: []uint32{1}})
 	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
-	if e, ok := in.Seal().row(1); !ok || len(e.Probes) != 1 {
+	if e, ok := in.EndTick().row(1); !ok || len(e.Probes) != 1 {
 		t.Errorf("got %+v", e)
 	}
 }
@@ -134,8 +134,8 @@ func TestSeal_BatchesSuccessesButNotFailures(t *testing.T) {
 	r := NewReporter("r")
 	rows, results := 0, uint32(0)
 	for i := range 40 {
-		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 10}}})
-		if e, ok := in.Seal().row(1); ok {
+		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 10}}})
+		if e, ok := in.EndTick().row(1); ok {
 			rows++
 			results += e.Outcomes[0].OK
 		}
@@ -144,8 +144,8 @@ func TestSeal_BatchesSuccessesButNotFailures(t *testing.T) {
 		t.Errorf("%d rows with %d results, want 4 with 390 or 400", rows, results)
 	}
 	for i := range 3 {
-		in.AddOutcomes(r, Batch{Number: uint64(i + 50), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: 1}}})
-		e, ok := in.Seal().row(1)
+		in.AddOutcomes(r, Batch{Sequence: uint64(i + 50), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 9, Failed: 1}}})
+		e, ok := in.EndTick().row(1)
 		last := len(e.Outcomes) - 1
 		if !ok || e.Outcomes[last].Failed != 1 || e.Outcomes[last].Span != 1 {
 			t.Errorf("failure was not sealed in its own tick: %+v", e)
@@ -161,7 +161,7 @@ func TestSeal_MarksSuspectProberInSameTick(t *testing.T) {
 	}
 	in.AddProbes(1, probes)
 	in.AddProbes(2, []ProbeResult{{Instance: 1}})
-	for _, r := range in.Seal().Rows {
+	for _, r := range in.EndTick().Instances {
 		for _, p := range r.Probes {
 			if p.Suspect != (p.Prober == 1) {
 				t.Errorf("instance %d: %+v", r.Instance, p)
@@ -177,7 +177,7 @@ func TestSeal_SkipsRemovedInstance(t *testing.T) {
 	in := newIngest(1)
 	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
 	in.RemoveInstance(1)
-	if tick := in.Seal(); len(tick.Rows) != 0 {
+	if tick := in.EndTick(); len(tick.Instances) != 0 {
 		t.Errorf("got %+v", tick)
 	}
 }
@@ -187,10 +187,10 @@ func sampleSegment() *Segment {
 	s := &Segment{Incarnation: "i", Instances: []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
 	r := NewReporter("r")
 	for i := range 30 {
-		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
-		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.Result(i % 4)}})
+		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
+		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.ProbeResult(i % 4)}})
 		in.AddSelfReport(3, 3, eligibility.SelfReport{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
-		s.Ticks = append(s.Ticks, in.Seal())
+		s.Ticks = append(s.Ticks, in.EndTick())
 	}
 	return s
 }
@@ -209,8 +209,8 @@ func TestSegment_RoundTripsAndDetectsCorruption(t *testing.T) {
 		t.Error(d)
 	}
 	for at := range b.Len() {
-		if _, err := Decode(bytes.NewReader(b.Bytes()[:at])); !errors.Is(err, ErrSegment) {
-			t.Fatalf("truncated at byte %d of %d: got %v, want ErrSegment", at, b.Len(), err)
+		if _, err := Decode(bytes.NewReader(b.Bytes()[:at])); !errors.Is(err, ErrInvalidFile) {
+			t.Fatalf("truncated at byte %d of %d: got %v, want ErrInvalidFile", at, b.Len(), err)
 		}
 	}
 	for at := range b.Len() {
@@ -253,9 +253,9 @@ func benchOutcomes(b *testing.B, instances int) {
 		in.SetInstance(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
 	}
 	reporters := make([]*Reporter, instances)
-	rows := make([]outcome.Row, instances*perBatch)
+	rows := make([]outcome.InstanceCounts, instances*perBatch)
 	for i := range rows {
-		rows[i] = outcome.Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99, Timing: timing}
+		rows[i] = outcome.InstanceCounts{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99, Timing: timing}
 	}
 	for i := range reporters {
 		reporters[i] = NewReporter(fmt.Sprint("reporter", i))
@@ -268,9 +268,9 @@ func benchOutcomes(b *testing.B, instances int) {
 	report := func() {
 		i := n % len(reporters)
 		n++
-		in.AddOutcomes(reporters[i], Batch{Number: uint64(n), Caller: from[i%len(from)], Rows: rows[i*perBatch : (i+1)*perBatch]})
+		in.AddOutcomes(reporters[i], Batch{Sequence: uint64(n), Caller: from[i%len(from)], Instances: rows[i*perBatch : (i+1)*perBatch]})
 		if i == len(reporters)-1 {
-			in.Seal()
+			in.EndTick()
 		}
 	}
 	for range reporters { // warm up each stream

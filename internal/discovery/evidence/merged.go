@@ -2,69 +2,68 @@ package evidence
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// Relay detects duplicate batches of request results from one relay. Not safe for concurrent use.
-type Relay struct{ last uint64 } // last is the sequence number of the latest batch
+// RelayDeduplicator detects repeated batches of outcomes from one relay. Not safe for concurrent use.
+type RelayDeduplicator struct{ lastSequence uint64 }
 
-// MergedRow holds the request results for one instance, summed by a relay over its clients.
-type MergedRow struct {
+// MergedOutcomes holds the outcomes for one instance, summed by a relay over its clients.
+type MergedOutcomes struct {
 	Instance uint32
 	outcome.Outcomes
 	outcome.Partition
 	Stats outcome.Stats
 }
 
-// MergedBatch is one second of request results from a relay, with instances identified by number.
+// MergedBatch is one second of outcomes that a relay has summed over its clients.
 type MergedBatch struct {
-	Number  uint64
-	Reports uint32 // number of reports merged; bounds the plausible counts
-	Callers []string
-	Groups  []outcome.Group
-	Rows    []MergedRow
+	Sequence  uint64
+	Reports   uint32                    // number of client reports merged; bounds the plausible counts
+	Callers   []string                  // names of client zones and revisions, referenced by 1-based index
+	Groups    []outcome.ServiceSubtotal // request totals per client zone or revision
+	Instances []MergedOutcomes
 }
 
-// maxMergedReports limits a batch's claimed report count so that row totals cannot overflow.
+// maxMergedReports caps MergedBatch.Reports so that request totals cannot overflow.
 const maxMergedReports = 1 << 20
 
-// AddMerged records request results that a relay has summed over its clients, discarding invalid
-// ones.
-func (in *Ingest) AddMerged(r *Relay, b MergedBatch) {
+// AddMerged records outcomes that a relay has summed over its clients, discarding invalid ones.
+func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	switch {
-	case len(b.Rows) > outcome.MaxMergedRows || len(b.Groups) > outcome.MaxMergedRows || len(b.Callers) > outcome.MaxCallers:
-		in.discarded[outcome.TooLarge] += uint64(len(b.Rows))
+	case len(b.Instances) > outcome.MaxMergedRows || len(b.Groups) > outcome.MaxMergedRows || len(b.Callers) > outcome.MaxBatchLabels:
+		in.discarded[outcome.TooLarge] += uint64(len(b.Instances))
 		return
-	case b.Number <= r.last:
-		in.discarded[outcome.Repeated] += uint64(len(b.Rows))
+	case b.Sequence <= r.lastSequence:
+		in.discarded[outcome.Repeated] += uint64(len(b.Instances))
 		return
 	}
-	r.last, b.Reports = b.Number, min(b.Reports, maxMergedReports)
-	names := in.parseLabels(b.Callers)
+	r.lastSequence, b.Reports = b.Sequence, min(b.Reports, maxMergedReports)
+	labels := in.parseLabels(b.Callers)
 	for i := range b.Groups {
-		in.addGroup(&b.Groups[i], b.Reports, names)
+		in.addGroup(&b.Groups[i], b.Reports, labels)
 	}
-	for i := range b.Rows {
-		x := &b.Rows[i].Outcomes
-		o := in.instances.Get(b.Rows[i].Instance)
+	for i := range b.Instances {
+		x := &b.Instances[i].Outcomes
+		o := in.instances.Get(b.Instances[i].Instance)
 		switch {
 		case o == nil:
 			in.discarded[outcome.UnknownInstance]++
 		case !o.Profile.Outcomes:
 			in.discarded[outcome.Undeclared]++
-			o.service.undeclared.outcomes = in.tick
-		case !outcome.Plausible(x, b.Reports) || !b.Rows[i].Partition.SumsTo(x):
+			o.service.lastDisabled.outcomes = in.tick
+		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
 			in.discarded[outcome.OutOfRange]++
 		default:
-			o.stats.Add(&b.Rows[i].Stats)
+			o.stats.Add(&b.Instances[i].Stats)
 			if x.OK+x.Failed == 0 {
 				continue
 			}
 			in.markDirty(o)
-			o.merge(x, &b.Rows[i].Partition, names)
+			o.addMerged(x, &b.Instances[i].Partition, labels)
 			if x.Refused != 0 {
 				in.markRefused(o)
 			}
-			if o.early != in.tick {
+			if o.earlyTick != in.tick {
 				o.service.current.Results += uint64(x.OK + x.Failed)
 				o.service.current.Failed += uint64(x.Failed)
 			}
@@ -72,8 +71,9 @@ func (in *Ingest) AddMerged(r *Relay, b MergedBatch) {
 	}
 }
 
-// parseLabels parses callers' zone and revision names. texts[i] is at index i+1; index 0 means none.
-func (in *Ingest) parseLabels(texts []string) []outcome.Label {
+// parseLabels parses callers' zone and revision names. The result has an extra, empty label at index
+// 0.
+func (in *Collector) parseLabels(texts []string) []outcome.Label {
 	out := make([]outcome.Label, len(texts)+1)
 	for i, text := range texts {
 		ok := false
@@ -84,43 +84,43 @@ func (in *Ingest) parseLabels(texts []string) []outcome.Label {
 	return out
 }
 
-// addGroup records a relay's request totals for one client zone or revision, names[g.Caller]. It
+// addGroup records a relay's request totals for one client zone or revision, labels[g.Caller]. It
 // discards totals that are inconsistent, or too large for the given number of client reports.
-func (in *Ingest) addGroup(g *outcome.Group, reports uint32, names []outcome.Label) {
+func (in *Collector) addGroup(g *outcome.ServiceSubtotal, reports uint32, labels []outcome.Label) {
 	t := outcome.Tally{Results: g.Results, Failed: g.Failed, Reporters: g.Reporters, Failing: g.Failing}
-	if g.Caller > 0 && g.Caller < len(names) {
-		t.Caller = names[g.Caller]
+	if g.LabelIndex > 0 && g.LabelIndex < len(labels) {
+		t.Caller = labels[g.LabelIndex]
 	}
 	s := in.services[g.Service]
 	switch {
 	case s == nil: // the service has no instances
 		return
-	case g.Failed > g.Results, g.Results > outcome.Cap*outcome.MaxRows*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
+	case g.Failed > g.Results, g.Results > outcome.MaxResultsPerClient*outcome.MaxRows*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
 		in.discarded[outcome.OutOfRange]++
 		return
 	}
 	k := outcome.ByZone
-	if g.Revision {
+	if g.IsRevision {
 		k = outcome.ByRevision
 	}
 	in.addTally(s, k, t)
 }
 
-// merge adds request results x from a relay. partition breaks x down by client zone and revision,
-// which it identifies by their indexes in names.
-func (o *entry) merge(x *outcome.Outcomes, partition *outcome.Partition, names []outcome.Label) {
+// addMerged adds outcomes from a relay. partition breaks them down by client zone and revision, which
+// it identifies by their indexes in labels.
+func (o *instanceBuffer) addMerged(x *outcome.Outcomes, partition *outcome.Partition, labels []outcome.Label) {
 	if len(partition.Zones) == 0 {
-		outcome.Join(&o.row, *x)
+		outcome.Accumulate(&o.outcomes, *x)
 		return
 	}
-	outcome.Join(&o.row, partition.Healthy)
-	for k, parts := range [outcome.Dimensions][]outcome.Part{partition.Zones, partition.Revisions} {
+	outcome.Accumulate(&o.outcomes, partition.Healthy)
+	for k, parts := range [outcome.NumDimensions][]outcome.Subtotal{partition.Zones, partition.Revisions} {
 		for _, p := range parts {
 			c := outcome.Label{}
-			if p.Caller > 0 && p.Caller < len(names) {
-				c = names[p.Caller]
+			if p.LabelIndex > 0 && p.LabelIndex < len(labels) {
+				c = labels[p.LabelIndex]
 			}
-			o.parts[k].Add(c, p.Outcomes)
+			o.breakdown[k].Add(c, p.Outcomes)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // newIngestWithServices registers n instances of each service. The profile of "undeclared" excludes outcomes.
-func newIngestWithServices(n int, names ...string) (in *Ingest, handles map[string]uint32, serviceOf map[string]string) {
+func newIngestWithServices(n int, names ...string) (in *Collector, handles map[string]uint32, serviceOf map[string]string) {
 	in, handles, serviceOf = New(0, 5), map[string]uint32{}, map[string]string{}
 	h := uint32(0)
 	for _, s := range names {
@@ -31,11 +31,11 @@ func newMerger(serviceOf map[string]string) *outcome.Merger {
 }
 
 // forward seals m and submits the result to in, as a relay does.
-func forward(in *Ingest, r *Relay, m *outcome.Merger, number uint64, handles map[string]uint32) {
-	second := m.Seal()
-	b := MergedBatch{Number: number, Reports: uint32(second.Reports), Callers: second.Callers, Groups: second.Groups}
-	for _, x := range second.Rows {
-		b.Rows = append(b.Rows, MergedRow{handles[x.Instance], x.Outcomes, x.Partition, x.Stats})
+func forward(in *Collector, r *RelayDeduplicator, m *outcome.Merger, number uint64, handles map[string]uint32) {
+	second := m.Flush()
+	b := MergedBatch{Sequence: number, Reports: uint32(second.Reports), Callers: second.Labels, Groups: second.Services}
+	for _, x := range second.Instances {
+		b.Instances = append(b.Instances, MergedOutcomes{handles[x.Instance], x.Outcomes, x.Partition, x.Stats})
 	}
 	in.AddMerged(r, b)
 }
@@ -52,9 +52,9 @@ func TestAddMerged_EqualsDirectReports(t *testing.T) {
 		relays := rapid.IntRange(1, 3).Draw(t, "relays")
 		directReporters, relayedReporters := map[int]*Reporter{}, map[int]*outcome.Stream{}
 		var mergers []*outcome.Merger
-		var streams []*Relay
+		var streams []*RelayDeduplicator
 		for range relays {
-			mergers, streams = append(mergers, newMerger(serviceOf)), append(streams, &Relay{})
+			mergers, streams = append(mergers, newMerger(serviceOf)), append(streams, &RelayDeduplicator{})
 		}
 		zones, revisions := []string{""}, []string{""}
 		for i := range rapid.SampledFrom([]int{1, 3, 20}).Draw(t, "names") { // 20 exceeds MaxLabels
@@ -69,7 +69,7 @@ func TestAddMerged_EqualsDirectReports(t *testing.T) {
 				}
 				from := outcome.Caller{Zone: rapid.SampledFrom(zones).Draw(t, "zone"), Revision: rapid.SampledFrom(revisions).Draw(t, "revision")}
 				relayedReporters[caller].SetCaller(from)
-				b, seen := Batch{Number: second + 1, Caller: from}, []outcome.Observation(nil)
+				b, seen := Batch{Sequence: second + 1, Caller: from}, []outcome.Observation(nil)
 				for range rapid.IntRange(0, 8).Draw(t, "rows") {
 					s := outcome.Observation{Instance: rapid.SampledFrom(ids).Draw(t, "id"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Refused: rapid.Uint32Range(0, 2).Draw(t, "refused")}
 					s.Unanswered = min(count.Draw(t, "unanswered"), s.Failed+1)
@@ -78,15 +78,15 @@ func TestAddMerged_EqualsDirectReports(t *testing.T) {
 						Latency:    rapid.SliceOfN(rapid.Uint64(), 0, 3).Draw(t, "latency"),
 					}
 					seen = append(seen, s)
-					b.Rows = append(b.Rows, outcome.Row{Instance: handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing})
+					b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing})
 				}
 				direct.AddOutcomes(directReporters[caller], b)
-				mergers[caller%relays].Add(relayedReporters[caller], b.Number, seen)
+				mergers[caller%relays].Add(relayedReporters[caller], b.Sequence, seen)
 			}
 			for i, m := range mergers {
 				forward(merged, streams[i], m, second+1, handles)
 			}
-			if diff := cmp.Diff(direct.Seal(), merged.Seal()); diff != "" {
+			if diff := cmp.Diff(direct.EndTick(), merged.EndTick()); diff != "" {
 				t.Fatalf("second %d (-direct +relayed):\n%s", second, diff)
 			}
 		}
@@ -107,9 +107,9 @@ func TestAddMerged_CapsReporterVolume(t *testing.T) {
 	for i := range 5 {
 		m.Add(outcome.NewStream(fmt.Sprint("quiet", i)), 1, []outcome.Observation{{Instance: "a0", OK: 4}, {Instance: "a1", OK: 4}})
 	}
-	forward(in, &Relay{}, m, 1, handles)
-	e, _ := in.Seal().row(handles["a0"])
-	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
+	forward(in, &RelayDeduplicator{}, m, 1, handles)
+	e, _ := in.EndTick().row(handles["a0"])
+	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.MaxResultsPerClient || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
 		t.Errorf("%d failed, %d ok, %d reporters, %d failing; want capped, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count())
 	}
 	if m.Discarded()[outcome.TooMany] < 99*500 {
@@ -120,27 +120,27 @@ func TestAddMerged_CapsReporterVolume(t *testing.T) {
 func TestAddOutcomes_CapsRepeatedRowsAndBatches(t *testing.T) {
 	in := newIngest(2)
 	flooder := NewReporter("loud")
-	same := make([]outcome.Row, 500)
+	same := make([]outcome.InstanceCounts, 500)
 	for i := range same {
-		same[i] = outcome.Row{Instance: 1, Failed: 10_000}
+		same[i] = outcome.InstanceCounts{Instance: 1, Failed: 10_000}
 	}
 	for n := range uint64(100) {
-		in.AddOutcomes(flooder, Batch{Number: n + 1, Rows: same})
+		in.AddOutcomes(flooder, Batch{Sequence: n + 1, Instances: same})
 	}
-	e, _ := in.Seal().row(1)
-	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.Cap {
+	e, _ := in.EndTick().row(1)
+	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.MaxResultsPerClient {
 		t.Errorf("%d failures counted, which exceeds the cap", o.Failed)
 	}
-	in.AddOutcomes(flooder, Batch{Number: 101, Rows: same})
-	if e, _ := in.Seal().row(1); e.Outcomes[0].Failed != outcome.Cap {
+	in.AddOutcomes(flooder, Batch{Sequence: 101, Instances: same})
+	if e, _ := in.EndTick().row(1); e.Outcomes[0].Failed != outcome.MaxResultsPerClient {
 		t.Errorf("%d failures counted in the next tick, want Cap", e.Outcomes[0].Failed)
 	}
 }
 
 func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
-	one := outcome.Sketch(0).With(1)
+	one := outcome.ClientSet(0).With(1)
 	for name, x := range map[string]outcome.Outcomes{
-		"results exceed the cap":               {OK: 2*outcome.Cap + 1, Reporters: one},
+		"results exceed the cap":               {OK: 2*outcome.MaxResultsPerClient + 1, Reporters: one},
 		"results without reporters":            {OK: 1},
 		"reporters without results":            {Reporters: one},
 		"more reporters than reports":          {OK: 3, Reporters: 0b111},
@@ -152,25 +152,25 @@ func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
 		"overflow":                             {OK: 1<<32 - 1, Failed: 2, Reporters: one},
 	} {
 		in := newIngest(1)
-		in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Rows: []MergedRow{{Instance: 1, Outcomes: x}}})
-		if rows := in.Seal().Rows; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
+		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x}}})
+		if rows := in.EndTick().Instances; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
 			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
 		}
 	}
 	lying := newIngest(1)
-	lying.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 1<<32 - 1, Rows: []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{OK: 1<<32 - 1, Failed: 7, Reporters: one}}}})
-	if rows := lying.Seal().Rows; len(rows) > 0 || lying.Discarded()[outcome.OutOfRange] != 1 {
+	lying.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 1<<32 - 1, Instances: []MergedOutcomes{{Instance: 1, Outcomes: outcome.Outcomes{OK: 1<<32 - 1, Failed: 7, Reporters: one}}}})
+	if rows := lying.EndTick().Instances; len(rows) > 0 || lying.Discarded()[outcome.OutOfRange] != 1 {
 		t.Errorf("impossible report count: sealed %+v, discarded %v", rows, lying.Discarded())
 	}
-	in, r := newIngest(1), &Relay{}
-	good := []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Failing: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
-	in.AddMerged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
-	in.AddMerged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
-	in.AddMerged(r, MergedBatch{Number: 8, Reports: 1, Rows: make([]MergedRow, outcome.MaxMergedRows+1)})
+	in, r := newIngest(1), &RelayDeduplicator{}
+	good := []MergedOutcomes{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Failing: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
+	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
+	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
+	in.AddMerged(r, MergedBatch{Sequence: 8, Reports: 1, Instances: make([]MergedOutcomes, outcome.MaxMergedRows+1)})
 	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxMergedRows+1 {
 		t.Errorf("discarded: %v", d)
 	}
-	if e, ok := in.Seal().row(1); !ok || e.Outcomes[0].Failed != 1 {
+	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 {
 		t.Errorf("sealed: %+v", e)
 	}
 }
@@ -178,7 +178,7 @@ func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
 func TestAddMerged_PreservesAttribution(t *testing.T) {
 	direct, handles, serviceOf := newIngestWithServices(3, "a")
 	merged, _, _ := newIngestWithServices(3, "a")
-	mergers, streams := []*outcome.Merger{newMerger(serviceOf), newMerger(serviceOf)}, []*Relay{{}, {}}
+	mergers, streams := []*outcome.Merger{newMerger(serviceOf), newMerger(serviceOf)}, []*RelayDeduplicator{{}, {}}
 	attributed := 0
 	directReporters, relayedReporters := map[string]*Reporter{}, map[string]*outcome.Stream{}
 	for second := uint64(1); second <= 12; second++ {
@@ -188,14 +188,14 @@ func TestAddMerged_PreservesAttribution(t *testing.T) {
 				directReporters[caller], relayedReporters[caller] = NewReporter(caller), outcome.NewStream(caller)
 			}
 			from := outcome.Caller{Zone: fmt.Sprint("zone-", i%3), Revision: fmt.Sprint("shop-0000", i%2)}
-			b, seen := Batch{Number: second, Caller: from}, []outcome.Observation(nil)
+			b, seen := Batch{Sequence: second, Caller: from}, []outcome.Observation(nil)
 			for id := range serviceOf {
 				s := outcome.Observation{Instance: id, OK: 2}
 				if second > 6 && from.Zone == "zone-1" {
 					s = outcome.Observation{Instance: id, Failed: 2, Refused: 1}
 				}
 				seen = append(seen, s)
-				b.Rows = append(b.Rows, outcome.Row{Instance: handles[id], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
+				b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: handles[id], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
 			}
 			relayedReporters[caller].SetCaller(from)
 			direct.AddOutcomes(directReporters[caller], b)
@@ -204,11 +204,11 @@ func TestAddMerged_PreservesAttribution(t *testing.T) {
 		for i, m := range mergers {
 			forward(merged, streams[i], m, second, handles)
 		}
-		want := direct.Seal()
-		if d := cmp.Diff(want, merged.Seal()); d != "" {
+		want := direct.EndTick()
+		if d := cmp.Diff(want, merged.EndTick()); d != "" {
 			t.Fatalf("second %d (-direct +relayed):\n%s", second, d)
 		}
-		for _, row := range want.Rows {
+		for _, row := range want.Instances {
 			if row.CallerFault != nil {
 				attributed++
 			}

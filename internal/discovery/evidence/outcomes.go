@@ -6,129 +6,129 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Batch is one second of a reporter's results. Number must increase; duplicates are discarded.
+// Batch is one second of a client's outcomes. It is discarded unless Sequence has increased.
 type Batch struct {
-	Number uint64
-	Caller outcome.Caller
-	Rows   []outcome.Row
+	Sequence  uint64
+	Caller    outcome.Caller
+	Instances []outcome.InstanceCounts
 }
 
 // Reporter is the state of one client's outcome stream.
 type Reporter struct {
 	outcome.Stream
-	batch map[*service]outcome.Counts // scratch space for the current batch
+	batchTotals map[*service]outcome.Counts // totals of the batch being added
 }
 
 // NewReporter returns the state for a new stream with the given identity.
 func NewReporter(identity string) *Reporter {
-	return &Reporter{Stream: *outcome.NewStream(identity), batch: map[*service]outcome.Counts{}}
+	return &Reporter{Stream: *outcome.NewStream(identity), batchTotals: map[*service]outcome.Counts{}}
 }
 
-// AddOutcomes records a batch. Invalid rows and rows for unknown instances are discarded
-// individually.
-func (in *Ingest) AddOutcomes(r *Reporter, b Batch) {
+// AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
+func (in *Collector) AddOutcomes(r *Reporter, b Batch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	r.SetCaller(b.Caller)
-	if !r.Admit(b.Number, len(b.Rows), in.tick, in.discarded) {
+	if !r.Admit(b.Sequence, len(b.Instances), in.tick, in.discarded) {
 		return
 	}
-	shared := in.identities.Shared(&r.Stream, in.tick)
-	clear(r.batch)
-	in.batches += 2
-	in.resolved = in.resolved[:0]
-	for i := range b.Rows { // in a loop of their own, the cache misses of these lookups overlap
-		o, n, failed := in.resolve(&b.Rows[i])
-		in.resolved = append(in.resolved, resolvedRow{o, n, failed})
+	shared := in.identities.RecordReport(&r.Stream, in.tick)
+	clear(r.batchTotals)
+	in.scanID += 2
+	in.scratch = in.scratch[:0]
+	for i := range b.Instances { // in a loop of their own, the cache misses of these lookups overlap
+		o, n, failed := in.lookUpCounts(&b.Instances[i])
+		in.scratch = append(in.scratch, instanceCounts{o, n, failed})
 	}
 	// Sum the reporter's results per service, with one map update for each run of a service's rows.
 	var current *service
 	var total outcome.Counts
-	for i, x := range in.resolved {
-		if x.o == nil || !x.o.firstInPass(in.batches) {
+	for i, x := range in.scratch {
+		if x.buffer == nil || !x.buffer.firstInScan(in.scanID) {
 			continue
 		}
-		x.o.stats.AddRow(&b.Rows[i])
-		if x.o.service != current {
+		x.buffer.stats.AddCounts(&b.Instances[i])
+		if x.buffer.service != current {
 			if current != nil {
-				r.batch[current] = total
+				r.batchTotals[current] = total
 			}
-			current, total = x.o.service, r.batch[x.o.service]
+			current, total = x.buffer.service, r.batchTotals[x.buffer.service]
 		}
-		total.Add(outcome.Counts{Results: uint64(x.n), Failed: uint64(x.failed)})
+		total.Add(outcome.Counts{Results: uint64(x.total), Failed: uint64(x.failed)})
 	}
 	if current != nil {
-		r.batch[current] = total
+		r.batchTotals[current] = total
 	}
-	for s, f := range r.batch {
-		for k := range outcome.Dimensions {
+	for s, f := range r.batchTotals {
+		for k := range outcome.NumDimensions {
 			if f.Results > 0 {
-				in.addTally(s, k, r.Tally(k, f))
+				in.addTally(s, k, r.NewTally(k, f))
 			}
 		}
 	}
-	for i, x := range in.resolved {
+	for i, x := range in.scratch {
 		switch {
-		case x.o == nil:
-			in.discardRow(&b.Rows[i])
-		case !x.o.firstInPass(in.batches + 1):
+		case x.buffer == nil:
+			in.discardReport(&b.Instances[i])
+		case !x.buffer.firstInScan(in.scanID + 1):
 			in.discarded[outcome.TooMany]++
 		default:
-			if x.o.service != current {
-				current, total = x.o.service, r.batch[x.o.service]
+			if x.buffer.service != current {
+				current, total = x.buffer.service, r.batchTotals[x.buffer.service]
 			}
-			in.add(r, shared, x, total, &b.Rows[i])
+			in.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
 		}
 	}
 }
 
-// resolvedRow pairs an instance's evidence buffer with the request counts that a client reported.
-type resolvedRow struct {
-	o         *entry
-	n, failed uint32 // total and failed requests, after the per-client cap
+// instanceCounts pairs an instance's evidence buffer with the request counts that a client reported.
+type instanceCounts struct {
+	buffer        *instanceBuffer
+	total, failed uint32 // numbers of requests, after the per-client cap
 }
 
-// firstInPass reports whether this is the first time that the instance appears in the current scan of
-// a client's report, and marks it as seen. pass is a number that is unique to the scan.
-func (o *entry) firstInPass(pass uint64) bool {
-	first := o.pass != pass
-	o.pass = pass
+// firstInScan marks the instance as seen in one scan of a client's report. It returns false if the
+// scan has already seen the instance.
+func (o *instanceBuffer) firstInScan(scanID uint64) bool {
+	first := o.lastScanID != scanID
+	o.lastScanID = scanID
 	return first
 }
 
-// resolve returns the reported instance and its capped request counts, or nil if row is unusable.
-func (in *Ingest) resolve(row *outcome.Row) (o *entry, n, failed uint32) {
-	o = in.instances.Get(row.Instance)
-	if o == nil || !o.hasOutcomes || !row.Valid() {
+// lookUpCounts returns the reported instance's buffer and request counts. The counts are capped to
+// limit one client's influence. buf is nil if the report must be discarded.
+func (in *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instanceBuffer, total, failed uint32) {
+	buf = in.instances.Get(report.Instance)
+	if buf == nil || !buf.acceptsOutcomes || !report.Valid() {
 		return nil, 0, 0
 	}
-	n, failed = row.Capped()
-	return o, n, failed
+	total, failed = report.Capped()
+	return buf, total, failed
 }
 
-// discardRow counts an unusable client report under the reason for which it was rejected.
-func (in *Ingest) discardRow(row *outcome.Row) {
-	switch o := in.instances.Get(row.Instance); {
+// discardReport counts an unusable client report under the reason for which it was rejected.
+func (in *Collector) discardReport(report *outcome.InstanceCounts) {
+	switch o := in.instances.Get(report.Instance); {
 	case o == nil:
 		in.discarded[outcome.UnknownInstance]++
 	case !o.Profile.Outcomes:
 		in.discarded[outcome.Undeclared]++
-		o.service.undeclared.outcomes = in.tick
+		o.service.lastDisabled.outcomes = in.tick
 	default:
 		in.discarded[outcome.OutOfRange]++
 	}
 }
 
-// add records a client's request results for one instance. all is the client's total for the service.
-// shared is set if other streams use the client's identity.
-func (in *Ingest) add(r *Reporter, shared bool, f resolvedRow, all outcome.Counts, row *outcome.Row) {
-	if f.n == 0 {
+// addInstanceOutcomes records a client's outcomes for one instance. serviceTotal covers that client's
+// requests to the whole service. sharedIdentity is true if other streams use the client's identity.
+func (in *Collector) addInstanceOutcomes(r *Reporter, sharedIdentity bool, counts instanceCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
+	if counts.total == 0 {
 		return
 	}
-	o := f.o
-	x := r.Compare(all, f.n, f.failed, row.Refused > 0)
-	x.Unanswered = min(row.Unanswered, f.failed)
-	if shared {
+	o := counts.buffer
+	x := r.CompareWithPeers(serviceTotal, counts.total, counts.failed, report.Refused > 0)
+	x.Unanswered = min(report.Unanswered, counts.failed)
+	if sharedIdentity {
 		if o.quota == nil {
 			o.quota = &outcome.Quota{}
 		}
@@ -137,52 +137,94 @@ func (in *Ingest) add(r *Reporter, shared bool, f resolvedRow, all outcome.Count
 		}
 	}
 	in.markDirty(o)
-	r.Record(&o.row, &o.parts, all, x)
+	r.Record(&o.outcomes, &o.breakdown, serviceTotal, x)
 	if x.Refused != 0 {
 		in.markRefused(o)
 	}
-	if o.early != in.tick {
-		o.service.current.AddRow(x)
+	if o.earlyTick != in.tick {
+		o.service.current.AddOutcomes(x)
 	}
 }
 
 // fillPeerBaseline estimates the failures to expect for clients that called only this instance in
 // this tick. It uses the failure rate that all clients saw at the service's other instances.
-func (o *entry) fillPeerBaseline() {
-	uncompared := uint64(o.row.OK + o.row.Failed - o.row.Compared)
-	others := o.service.current.Results - uint64(o.row.OK+o.row.Failed)
+func (o *instanceBuffer) fillPeerBaseline() {
+	uncompared := uint64(o.outcomes.OK + o.outcomes.Failed - o.outcomes.Compared)
+	others := o.service.current.Results - uint64(o.outcomes.OK+o.outcomes.Failed)
 	if uncompared == 0 || others == 0 {
 		return
 	}
-	rate := (o.service.current.Failed - uint64(o.row.Failed)) * 1000 / others
-	o.row.Compared += uint32(uncompared)
-	o.row.Expected += uncompared * rate
-	o.row.Sources = slices.Clone(o.row.Sources)
-	for i := range o.row.Sources {
-		s := &o.row.Sources[i]
+	rate := (o.service.current.Failed - uint64(o.outcomes.Failed)) * 1000 / others
+	o.outcomes.Compared += uint32(uncompared)
+	o.outcomes.Expected += uncompared * rate
+	o.outcomes.Sources = slices.Clone(o.outcomes.Sources)
+	for i := range o.outcomes.Sources {
+		s := &o.outcomes.Sources[i]
 		s.Compared, s.Expected = s.Results, s.Expected+(s.Results-s.Compared)*rate
 	}
 }
 
-// maxPeerRatio limits how many results from other instances an instance is compared with: at most
-// maxPeerRatio times its own results times the number of instances. Otherwise an instance that was
-// long idle would be compared mostly with old results.
+// maxPeerRatio caps the outcomes from other instances that an instance is compared with, so that old
+// outcomes do not dominate after it was idle. The cap is maxPeerRatio * own outcomes * instance
+// count.
 const maxPeerRatio = 4
 
-// countPeers records in o.row the requests that the other instances served since this one last had
-// results, because at low traffic two instances are rarely called in the same second. The service's
-// total must already include the current second.
-func (o *entry) countPeers() {
+// countPeerRequests records the other instances' requests, as a baseline for this instance's failure
+// rate. The service's total must already include the current tick.
+func (o *instanceBuffer) countPeerRequests() {
 	var own outcome.Counts
-	if own.AddRow(o.row); own.Results == 0 {
+	if own.AddOutcomes(o.outcomes); own.Results == 0 {
 		return
 	}
+	// Count since this instance's last outcomes: at low traffic, two are rarely called in the same tick.
 	peers := o.service.total
-	peers.Sub(o.counted)
+	peers.Sub(o.lastServiceTotal)
 	peers.Sub(own)
-	o.counted = o.service.total
+	o.lastServiceTotal = o.service.total
 	if limit := min(maxPeerRatio*own.Results*uint64(o.service.instances), outcome.MaxCount); peers.Results > limit {
 		peers = outcome.Counts{Results: limit, Failed: (peers.Failed*limit + peers.Results/2) / peers.Results}
 	}
-	o.row.PeerResults, o.row.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
+	o.outcomes.PeerResults, o.outcomes.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
+}
+
+// statsWindow is the number of seconds of request statistics that [Collector.RecentStats] covers.
+const statsWindow = 30
+
+// tickStats holds the request statistics that were emitted for an instance in one tick.
+type tickStats struct {
+	tick  int64
+	stats *outcome.Stats
+}
+
+// takeStats returns the request statistics collected since the previous call, or nil if there are
+// none.
+func (o *instanceBuffer) takeStats(now int64) *outcome.Stats {
+	if o.stats.Empty() {
+		return nil
+	}
+	stats := o.stats.Stats()
+	o.stats = outcome.Accumulator{}
+	o.expireStats(now)
+	o.recentStats = append(o.recentStats, tickStats{now, &stats})
+	return &stats
+}
+
+func (o *instanceBuffer) expireStats(now int64) {
+	o.recentStats = slices.DeleteFunc(o.recentStats, func(s tickStats) bool { return now-s.tick >= statsWindow })
+}
+
+// RecentStats sums an instance's requests of the last statsWindow seconds and those still buffered.
+func (in *Collector) RecentStats(handle uint32) outcome.Stats {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	o := in.instances.Get(handle)
+	if o == nil {
+		return outcome.Stats{}
+	}
+	o.expireStats(in.tick)
+	sum := o.stats
+	for _, s := range o.recentStats {
+		sum.Add(s.stats)
+	}
+	return sum.Stats()
 }

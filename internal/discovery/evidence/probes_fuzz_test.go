@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// FuzzProbes checks that arbitrary probe results are either sealed within the prober's limits or
+// FuzzProbes checks that arbitrary probe results are either emitted within the prober's limits or
 // counted as discarded.
 func FuzzProbes(f *testing.F) {
 	f.Add([]byte("0123456789abcdef0123456789abcdef"), uint32(1))
@@ -19,13 +19,13 @@ func FuzzProbes(f *testing.F) {
 		var probes []ProbeResult
 		for ; len(text) >= 10; text = text[10:] {
 			probes = append(probes, ProbeResult{
-				Instance: uint32(text[0]) % 5, Result: eligibility.Result(text[1]), Age: time.Duration(binary.LittleEndian.Uint64(text[2:])),
+				Instance: uint32(text[0]) % 5, Result: eligibility.ProbeResult(text[1]), Age: time.Duration(binary.LittleEndian.Uint64(text[2:])),
 			})
 		}
 		in.AddProbes(prober, probes)
 		sealed := 0
 		for range 2 * successBatchTicks {
-			for _, row := range in.Seal().Rows {
+			for _, row := range in.EndTick().Instances {
 				counted := 0
 				for _, p := range row.Probes {
 					counted += int(p.Count)
@@ -60,7 +60,7 @@ func TestAddProbes_RejectsOversizedBatch(t *testing.T) {
 		t.Errorf("%d discarded, want the whole batch", n)
 	}
 	for range successBatchTicks {
-		if e, any := in.Seal().row(1); any {
+		if e, any := in.EndTick().row(1); any {
 			t.Errorf("invalid result was sealed: %+v", e)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 func TestAddProbes_BatchesOnlyRepeatedSuccesses(t *testing.T) {
 	in := newIngest(1)
 	sealed := func() int {
-		e, _ := in.Seal().row(1)
+		e, _ := in.EndTick().row(1)
 		n := 0
 		for _, p := range e.Probes {
 			n += int(p.Count)
@@ -19,14 +19,14 @@ func TestAddProbes_BatchesOnlyRepeatedSuccesses(t *testing.T) {
 		return n
 	}
 	for in.tick%10 != 8 { // align with the success batch interval
-		in.Seal()
+		in.EndTick()
 	}
 	good := []ProbeResult{{Instance: 1}}
 	in.AddProbes(1, good)
 	if n := sealed(); n != 1 {
 		t.Errorf("first success: %d sealed, want 1", n)
 	}
-	in.Seal()
+	in.EndTick()
 	in.AddProbes(1, good)
 	if n := sealed(); n != 0 {
 		t.Errorf("repeated success: %d sealed, want 0", n)
@@ -55,14 +55,14 @@ func TestAddProbes_DiscardsInvalidResults(t *testing.T) {
 	for range 3 * maxProbesPerTick {
 		in.AddProbes(2, []ProbeResult{{Instance: 2, Result: eligibility.Failed}})
 	}
-	tick := in.Seal()
+	tick := in.EndTick()
 	if _, any := tick.row(1); any {
 		t.Errorf("invalid results were sealed: %+v", tick)
 	}
 	if e, _ := tick.row(2); len(e.Probes) != maxProbesPerTick {
 		t.Errorf("%d results sealed, want maxProbesPerTick", len(e.Probes))
 	}
-	want := map[outcome.Reason]uint64{TooOld: 1, outcome.OutOfRange: 2, outcome.UnknownInstance: 1, NotAssigned: 1, outcome.TooMany: 2 * maxProbesPerTick}
+	want := map[outcome.DiscardReason]uint64{TooOld: 1, outcome.OutOfRange: 2, outcome.UnknownInstance: 1, NotAssigned: 1, outcome.TooMany: 2 * maxProbesPerTick}
 	for reason, n := range want {
 		if got := in.Discarded()[reason]; got != n {
 			t.Errorf("Discarded[%s] = %d, want %d", reason, got, n)

@@ -11,9 +11,8 @@ import (
 // ProbeResult is the result of one probe of an instance.
 type ProbeResult struct {
 	Instance uint32
-	Result   eligibility.Result
-	// Age is the result's age on arrival. Old results are discarded because they would count as
-	// current.
+	Result   eligibility.ProbeResult
+	// Age is the result's age on arrival. Results older than maxProbeAge are discarded.
 	Age time.Duration
 }
 
@@ -26,7 +25,7 @@ const (
 
 // AddProbes records a prober's results. It discards those for instances outside the prober's current
 // and previous assignments.
-func (in *Ingest) AddProbes(prober uint32, results []ProbeResult) {
+func (in *Collector) AddProbes(prober uint32, results []ProbeResult) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(results) > outcome.MaxRows {
@@ -35,7 +34,7 @@ func (in *Ingest) AddProbes(prober uint32, results []ProbeResult) {
 	}
 	w := in.proberHealth[prober]
 	if w == nil {
-		w = eligibility.NewProberHealth(in.interval)
+		w = eligibility.NewProberHealth(in.probeInterval)
 		in.proberHealth[prober] = w
 	}
 	for _, l := range results {
@@ -57,7 +56,7 @@ func (in *Ingest) AddProbes(prober uint32, results []ProbeResult) {
 			w.Observe(l.Instance, l.Result, in.tick)
 			in.markDirty(o)
 			o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: l.Result, Count: 1})
-			if l.Result != eligibility.Good || !slices.Contains(o.passing, prober) {
+			if l.Result != eligibility.Good || !slices.Contains(o.passingProbers, prober) {
 				o.probeChanged = true
 			}
 			if l.Result == eligibility.Refused {
@@ -68,7 +67,7 @@ func (in *Ingest) AddProbes(prober uint32, results []ProbeResult) {
 }
 
 // probeCount returns how many of a prober's results are buffered for the instance.
-func (o *entry) probeCount(prober uint32) (n int) {
+func (o *instanceBuffer) probeCount(prober uint32) (n int) {
 	for _, p := range o.probes {
 		if p.Prober == prober {
 			n++
@@ -78,7 +77,7 @@ func (o *entry) probeCount(prober uint32) (n int) {
 }
 
 // SuspectProbers returns the sorted numeric IDs of the probers for which most targets are failing.
-func (in *Ingest) SuspectProbers() (probers []uint32) {
+func (in *Collector) SuspectProbers() (probers []uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for p, w := range in.proberHealth {
@@ -91,7 +90,7 @@ func (in *Ingest) SuspectProbers() (probers []uint32) {
 }
 
 // ProberCounts returns the number of failed and total targets in a prober's last interval.
-func (in *Ingest) ProberCounts(prober uint32) (failed, total int) {
+func (in *Collector) ProberCounts(prober uint32) (failed, total int) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if w := in.proberHealth[prober]; w != nil {
@@ -102,7 +101,7 @@ func (in *Ingest) ProberCounts(prober uint32) (failed, total int) {
 
 // AddSelfReport records a self-report. It is discarded unless the authenticated reporter is the
 // instance itself.
-func (in *Ingest) AddSelfReport(reporter, instance uint32, s eligibility.SelfReport) {
+func (in *Collector) AddSelfReport(reporter, instance uint32, s eligibility.SelfReport) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.addSelfReport(reporter, instance, &s)
@@ -116,7 +115,7 @@ type SelfReport struct {
 
 // AddSelfReports records reports whose origin the caller has verified. It retains the slice, which
 // may be passed again but must not be modified.
-func (in *Ingest) AddSelfReports(reports []SelfReport) {
+func (in *Collector) AddSelfReports(reports []SelfReport) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for i := range reports {
@@ -125,7 +124,7 @@ func (in *Ingest) AddSelfReports(reports []SelfReport) {
 	}
 }
 
-func (in *Ingest) addSelfReport(reporter, instance uint32, s *eligibility.SelfReport) {
+func (in *Collector) addSelfReport(reporter, instance uint32, s *eligibility.SelfReport) {
 	o := in.instances.Get(instance)
 	switch {
 	case o == nil:
@@ -134,14 +133,14 @@ func (in *Ingest) addSelfReport(reporter, instance uint32, s *eligibility.SelfRe
 		in.discarded[IdentityMismatch]++
 	case !o.Profile.Self:
 		in.discarded[outcome.Undeclared]++
-		o.service.undeclared.self = in.tick
-	case o.self == s: // already recorded and not sealed yet
+		o.service.lastDisabled.self = in.tick
+	case o.selfReport == s: // already recorded and not emitted yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
 		in.discarded[outcome.OutOfRange]++
 	default:
 		in.markDirty(o)
-		o.self, o.selfChanged = s, o.selfAt == 0 || !equalSelfReports(*s, o.sealedSelf)
+		o.selfReport, o.selfChanged = s, o.lastSelfReportTick == 0 || !equalSelfReports(*s, o.lastSelfReport)
 	}
 }
 
-const maxDependencies = 64
+const maxDependencies = 64 // per self-report

@@ -9,17 +9,17 @@ import (
 
 func TestIngest_NewInstanceInheritsNoEvidence(t *testing.T) {
 	in, r := New(0, 10), NewReporter("gateway/g")
-	x := Instance{Handle: 1, Service: "s", Profile: eligibility.Default().Profile}
+	x := Instance{Handle: 1, Service: "s", Profile: eligibility.DefaultContract().Profile}
 	in.SetInstance(x) // keeps the service alive
-	entries := map[*entry]bool{}
+	entries := map[*instanceBuffer]bool{}
 	for x.Handle = 2; x.Handle < 20; x.Handle++ {
 		in.SetInstance(x)
 		entries[in.instances.Get(x.Handle)] = true
 		in.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true})
-		if rows := in.Seal().Rows; len(rows) != 1 || rows[0].Self == nil || rows[0].Outcomes != nil {
+		if rows := in.EndTick().Instances; len(rows) != 1 || rows[0].Self == nil || rows[0].Outcomes != nil {
 			t.Fatalf("instance %d: got %+v, want only its self-report", x.Handle, rows)
 		}
-		in.AddOutcomes(r, Batch{Number: uint64(x.Handle), Rows: []outcome.Row{{Instance: x.Handle, Failed: 5}}})
+		in.AddOutcomes(r, Batch{Sequence: uint64(x.Handle), Instances: []outcome.InstanceCounts{{Instance: x.Handle, Failed: 5}}})
 		in.RemoveInstance(x.Handle)
 	}
 	if len(entries) > 4 {

@@ -15,17 +15,17 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 	for _, failed := range []uint32{1, 50} { // 0.1% and 5%
 		timing := outcome.Timing{BusyMicros: 77, Latency: outcome.Histogram{900*32 + uint64(failed/2)}}
 		in, _, _ := newIngestWithServices(1, "a")
-		row := outcome.Row{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
-		in.AddOutcomes(NewReporter("gateway/g"), Batch{Number: 1, Rows: []outcome.Row{row}})
+		row := outcome.InstanceCounts{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
+		in.AddOutcomes(NewReporter("gateway/g"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
 		var b bytes.Buffer
-		if err := (&Segment{Ticks: []Tick{in.Seal()}}).Encode(&b); err != nil {
+		if err := (&Segment{Ticks: []Tick{in.EndTick()}}).Encode(&b); err != nil {
 			t.Fatal(err)
 		}
 		s, err := Decode(&b)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := s.Ticks[0].Rows[0]
+		got := s.Ticks[0].Instances[0]
 		if d := cmp.Diff(&outcome.Stats{Requests: 1000, Errors: failed, Timing: timing}, got.Stats); d != "" {
 			t.Error(d)
 		}
@@ -40,7 +40,7 @@ func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
 	in, _, _ := newIngestWithServices(1, "a")
 	var stored uint32
 	seal := func() {
-		for _, row := range in.Seal().Rows {
+		for _, row := range in.EndTick().Instances {
 			if row.Stats != nil {
 				stored += row.Stats.Requests
 			}
@@ -52,9 +52,9 @@ func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
 			refused = 1
 		}
 		for range 50 { // streams that share one identity's quota
-			row := outcome.Row{Instance: 1, OK: 100 - refused, Failed: refused, Refused: refused}
-			in.AddOutcomes(NewReporter("service/web"), Batch{Number: 1, Rows: []outcome.Row{row}})
-			in.SealEarly(func(TickRow) bool { return second%2 == 0 })
+			row := outcome.InstanceCounts{Instance: 1, OK: 100 - refused, Failed: refused, Refused: refused}
+			in.AddOutcomes(NewReporter("service/web"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
+			in.EmitEarly(func(InstanceEvidence) bool { return second%2 == 0 })
 		}
 		seal()
 	}

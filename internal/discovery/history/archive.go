@@ -25,11 +25,11 @@ const RetentionYears = 5
 const (
 	ArchivePrefix = "history/"
 	archiveFormat = "fairlead-history-1"
-	maxPartBytes  = 256 << 20 // uncompressed
+	maxFileBytes  = 256 << 20 // uncompressed
 )
 
-// Archive stores history in the bucket as immutable files, called parts. Each part belongs to one
-// service and is retained until the date in its name.
+// Archive stores old health and policy changes in the bucket as immutable files. Each file belongs to
+// one service and is retained until the date in its name.
 type Archive struct{ bucket bucket.Bucket }
 
 // NewArchive returns the archive in b.
@@ -46,21 +46,21 @@ type ArchivedDocument struct {
 
 // archiveHeader is the first line of a history file in the bucket.
 type archiveHeader struct {
-	Format  string    `json:"format"`
-	Service string    `json:"service"`
-	Lines   int       `json:"lines"`
-	From    time.Time `json:"from"`
-	To      time.Time `json:"to"`
-	Until   time.Time `json:"until"` // end of retention
+	Format      string    `json:"format"`
+	Service     string    `json:"service"`
+	Lines       int       `json:"lines"`
+	From        time.Time `json:"from"`
+	To          time.Time `json:"to"`
+	RetainUntil time.Time `json:"until"` // end of retention
 }
 
-// Write durably stores the named service's documents as one archive file, sorted by time. Writing the
-// same documents again yields the same file. Retention is counted from now.
-func (a Archive) Write(ctx context.Context, name string, docs []ArchivedDocument, now time.Time) error {
+// Write durably stores a service's documents as one archive file, sorted by time. docs must not be
+// empty. The file is retained for RetentionYears from now. Repeating a call creates no duplicate.
+func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocument, now time.Time) error {
 	docs = slices.Clone(docs)
 	slices.SortStableFunc(docs, func(x, y ArchivedDocument) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
 	h := archiveHeader{
-		Format: archiveFormat, Service: name, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, Until: now.AddDate(RetentionYears, 0, 0),
+		Format: archiveFormat, Service: service, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, RetainUntil: now.AddDate(RetentionYears, 0, 0),
 	}
 	var lines bytes.Buffer
 	enc := json.NewEncoder(&lines)
@@ -69,22 +69,22 @@ func (a Archive) Write(ctx context.Context, name string, docs []ArchivedDocument
 			return fmt.Errorf("cannot encode history: %w", err)
 		}
 	}
-	body, err := encodePart(h, lines.Bytes())
+	body, err := encodeFile(h, lines.Bytes())
 	if err != nil {
 		return err
 	}
 	sum := sha256.Sum256(lines.Bytes())
-	part := fmt.Sprintf("%s%s/%012d-%012d-%s", ArchivePrefix, name, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
-	_, err = a.bucket.Put(ctx, bucket.WithRetention(part, h.Until), bytes.NewReader(body), true)
+	fileName := fmt.Sprintf("%s%s/%012d-%012d-%s", ArchivePrefix, service, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
+	_, err = a.bucket.Put(ctx, bucket.WithRetention(fileName, h.RetainUntil), bytes.NewReader(body), true)
 	if err != nil && !errors.Is(err, bucket.ErrExists) {
 		return fmt.Errorf("cannot archive history: %w", err)
 	}
 	return nil
 }
 
-// encodePart returns an archive file: h as a JSON line, then lines, compressed and checksummed.
-func encodePart(h archiveHeader, lines []byte) ([]byte, error) {
-	head, err := json.Marshal(h)
+// encodeFile builds an archive file: the header as one line of JSON, then jsonLines compressed.
+func encodeFile(header archiveHeader, jsonLines []byte) ([]byte, error) {
+	head, err := json.Marshal(header)
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode history: %w", err)
 	}
@@ -92,68 +92,68 @@ func encodePart(h archiveHeader, lines []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot compress history: %w", err)
 	}
-	return z.EncodeAll(lines, append(head, '\n')), z.Close()
+	return z.EncodeAll(jsonLines, append(head, '\n')), z.Close()
 }
 
 // Read calls visit with the documents in each of a service's archive files, newest file first, until
 // visit returns false. Unreadable files are skipped and reported in the error.
-func (a Archive) Read(ctx context.Context, name string, visit func([]ArchivedDocument) (more bool)) error {
-	list, err := a.bucket.List(ctx, ArchivePrefix+name+"/")
+func (a Archive) Read(ctx context.Context, service string, visit func([]ArchivedDocument) (more bool)) error {
+	list, err := a.bucket.List(ctx, ArchivePrefix+service+"/")
 	if err != nil {
 		return fmt.Errorf("cannot list archived history: %w", err)
 	}
-	slices.SortFunc(list, func(x, y bucket.Info) int { return cmp.Compare(partEndTime(y.Name), partEndTime(x.Name)) })
-	var all []error
+	slices.SortFunc(list, func(x, y bucket.Info) int { return cmp.Compare(endTimeSortKey(y.Name), endTimeSortKey(x.Name)) })
+	var errs []error
 	for _, info := range list {
-		docs, err := a.readPart(ctx, info.Name)
+		docs, err := a.readFile(ctx, info.Name)
 		if err != nil {
-			all = append(all, fmt.Errorf("cannot read archived history %s: %w", info.Name, err))
+			errs = append(errs, fmt.Errorf("cannot read archived history %s: %w", info.Name, err))
 			continue
 		}
 		if !visit(docs) {
 			break
 		}
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
-// Transitions adds a service's archived health changes to all, and returns them sorted by time. It
-// keeps reading older archive files as long as more returns true for the records so far.
-func (a Archive) Transitions(ctx context.Context, name string, all []Record, more func([]Record) bool) ([]Record, error) {
-	seen := make(map[string]bool, len(all)) // by record name
-	for _, r := range all {
+// AppendTransitions appends a service's archived verdict changes to dst and sorts the result by time.
+// It reads the newest files first, and stops when needMore returns false for the records so far.
+func (a Archive) AppendTransitions(ctx context.Context, service string, dst []Record, needMore func([]Record) bool) ([]Record, error) {
+	seen := make(map[string]bool, len(dst)) // by record name
+	for _, r := range dst {
 		seen[r.Key().Name] = true
 	}
 	var err error
-	if more(all) {
-		err = a.Read(ctx, name, func(docs []ArchivedDocument) bool {
+	if needMore(dst) {
+		err = a.Read(ctx, service, func(docs []ArchivedDocument) bool {
 			for _, d := range docs {
 				var r Record
 				if d.Kind == KindTransition && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
-					seen[d.Name], all = true, append(all, r)
+					seen[d.Name], dst = true, append(dst, r)
 				}
 			}
-			return more(all)
+			return needMore(dst)
 		})
 	}
-	slices.SortStableFunc(all, func(x, y Record) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Tick, y.Tick)) })
-	return all, err
+	slices.SortStableFunc(dst, func(x, y Record) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Tick, y.Tick)) })
+	return dst, err
 }
 
-// partEndTime returns the tail of an archive file's name, starting at its newest document's time.
-func partEndTime(name string) string {
-	_, span, _ := strings.Cut(strings.TrimPrefix(name, ArchivePrefix), "/")
+// endTimeSortKey returns a string that orders archive files by the time of their newest document.
+func endTimeSortKey(fileName string) string {
+	_, span, _ := strings.Cut(strings.TrimPrefix(fileName, ArchivePrefix), "/")
 	_, to, _ := strings.Cut(span, "-")
 	return to
 }
 
-func (a Archive) readPart(ctx context.Context, name string) (docs []ArchivedDocument, err error) {
+func (a Archive) readFile(ctx context.Context, name string) (docs []ArchivedDocument, err error) {
 	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	defer r.Close()
-	all, err := io.ReadAll(io.LimitReader(r, maxPartBytes))
+	all, err := io.ReadAll(io.LimitReader(r, maxFileBytes))
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (a Archive) readPart(ctx context.Context, name string) (docs []ArchivedDocu
 	if err := json.Unmarshal(line, &h); err != nil || h.Format != archiveFormat {
 		return nil, fmt.Errorf("missing %s header", archiveFormat)
 	}
-	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxPartBytes))
+	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFileBytes))
 	if err != nil {
 		return nil, err
 	}

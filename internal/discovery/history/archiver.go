@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	ArchiveInterval = 20 * time.Second
-	CollectEvery    = 3 // archive intervals between cleanups of deleted services
-	// Once a record is older than ArchiveAfterTicks seconds, all those older than ArchiveMinAgeTicks
-	// are archived with it, so that a quiet service has few archive files.
-	ArchiveAfterTicks  = 24 * 3600
-	ArchiveMinAgeTicks = 12 * 3600
+	ArchiveInterval     = 20 * time.Second
+	IntervalsPerCleanup = 3 // number of ArchiveIntervals between cleanups of deleted services
+	// ArchiveTriggerAgeSeconds is the record age that starts archiving for a service. The batch
+	// includes records as young as ArchiveBatchAgeSeconds, so that a quiet service has few files.
+	ArchiveTriggerAgeSeconds = 24 * 3600
+	ArchiveBatchAgeSeconds   = 12 * 3600
 	// MaxStoredPolicyChanges is the number of policy changes per service that stay in the store.
 	MaxStoredPolicyChanges = 50
 	archiveTrimInterval    = 6 * time.Hour
@@ -30,9 +30,9 @@ const (
 
 // Retention of evidence in the bucket.
 const (
-	trimEvery              = 600           // seconds
-	evidenceRetentionTicks = 7 * 24 * 3600 // seconds
-	maxEvidenceBytes       = 1 << 30
+	evidenceTrimIntervalSeconds = 600
+	evidenceRetentionSeconds    = 7 * 24 * 3600
+	maxEvidenceBytes            = 1 << 30
 )
 
 // Archiver moves old health records and evidence to the bucket in the background, so that a slow
@@ -47,17 +47,17 @@ type Archiver struct {
 	Now        func() time.Time
 	Tick       func() int64         // returns the current tick
 	Registered func(id string) bool // reports whether an instance is in the registry
-	// Orphans returns the services that no longer exist but have records or settings, and for each
-	// the writes that delete its settings. It is given the services that have records.
-	Orphans func(services []string) map[string][]store.Write
+	// Orphans finds deleted services that still have records or settings in the store. It maps each
+	// service's name to the writes that would delete its settings.
+	Orphans func(servicesWithRecords []string) map[string][]store.Write
 
 	mu           sync.Mutex
 	failingSince time.Time // zero while the bucket accepts writes
 	failure      error
 }
 
-// Outage returns how long the bucket has not accepted a write, and the last error.
-func (a *Archiver) Outage() (time.Duration, error) {
+// BucketOutage returns how long writes to the bucket have been failing, and the last error.
+func (a *Archiver) BucketOutage() (time.Duration, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.failingSince.IsZero() {
@@ -66,11 +66,11 @@ func (a *Archiver) Outage() (time.Duration, error) {
 	return time.Since(a.failingSince), a.failure
 }
 
-// trackWrite calls write and records its result for Outage. It counts as failing until it returns.
-func (a *Archiver) trackWrite(write func() error) error {
+// trackBucketWrite calls write and records whether it succeeded, for [Archiver.BucketOutage].
+func (a *Archiver) trackBucketWrite(write func() error) error {
 	a.mu.Lock()
 	if a.failingSince.IsZero() {
-		a.failingSince, a.failure = time.Now(), errors.New("no response")
+		a.failingSince, a.failure = time.Now(), errors.New("no response") // in case the write hangs
 	}
 	a.mu.Unlock()
 	err := write()
@@ -82,13 +82,12 @@ func (a *Archiver) trackWrite(write func() error) error {
 	return err
 }
 
-// collectOrphans archives the records and deletes the settings of services that no longer exist. To
-// spare a service that is being created, it acts only on those that were also missing in before, the
-// previous call's result. It returns the services that are missing now.
-func (a *Archiver) collectOrphans(ctx context.Context, before map[string][]store.Write) map[string][]store.Write {
-	orphans := a.Orphans(a.Writer.services())
+// cleanUpOrphans archives the records and deletes the settings of services that no longer exist. It
+// returns the result of [Archiver.Orphans], which the next call must receive as previousOrphans.
+func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[string][]store.Write) map[string][]store.Write {
+	orphans := a.Orphans(a.Writer.servicesWithRecords())
 	for name, deletes := range orphans {
-		if before[name] == nil {
+		if previousOrphans[name] == nil { // first seen now, so it may be a service that is being created
 			continue
 		}
 		err := a.archiveAll(ctx, name)
@@ -102,9 +101,8 @@ func (a *Archiver) collectOrphans(ctx context.Context, before map[string][]store
 	return orphans
 }
 
-// RunRecords archives old records until ctx ends. A record is deleted from the store only after it
-// is in the bucket.
-func (a *Archiver) RunRecords(ctx context.Context) {
+// RunHistoryArchiver periodically moves old verdict and policy changes to the bucket until ctx ends.
+func (a *Archiver) RunHistoryArchiver(ctx context.Context) {
 	tick := time.NewTicker(ArchiveInterval)
 	defer tick.Stop()
 	var trimmed time.Time
@@ -115,9 +113,9 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		err := a.archiveRound(ctx)
-		if round%CollectEvery == 0 {
-			orphans = a.collectOrphans(ctx, orphans)
+		err := a.archiveExcess(ctx)
+		if round%IntervalsPerCleanup == 0 {
+			orphans = a.cleanUpOrphans(ctx, orphans)
 		}
 		if now := a.Now(); now.Sub(trimmed) >= archiveTrimInterval {
 			trimmed = now
@@ -129,44 +127,44 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 	}
 }
 
-// archiveRound moves transitions and policy changes beyond the store's limits to the bucket.
-func (a *Archiver) archiveRound(ctx context.Context) error {
+// archiveExcess archives the verdict and policy changes that are too old or too many for the store.
+func (a *Archiver) archiveExcess(ctx context.Context) error {
 	now := a.Tick()
-	var all []error
-	for _, name := range a.Writer.services() {
+	var errs []error
+	for _, name := range a.Writer.servicesWithRecords() {
 		if excess := a.Writer.archivable(name, now, a.Registered); len(excess) > 0 {
-			all = append(all, a.archive(ctx, name, excess))
+			errs = append(errs, a.archive(ctx, name, excess))
 		}
 	}
 	policies, err := a.policyChanges(ctx)
-	all = append(all, err)
+	errs = append(errs, err)
 	for name, keys := range policies {
 		if n := len(keys) - MaxStoredPolicyChanges; n > 0 {
-			all = append(all, a.archive(ctx, name, keys[:n]))
+			errs = append(errs, a.archive(ctx, name, keys[:n]))
 		}
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
 // policyChanges returns the stored policy changes by service, oldest first.
-func (a *Archiver) policyChanges(ctx context.Context) (map[string][]entry, error) {
+func (a *Archiver) policyChanges(ctx context.Context) (map[string][]recordRef, error) {
 	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicyChange})
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
-	out := map[string][]entry{}
+	out := map[string][]recordRef{}
 	for _, d := range docs {
 		name := d.Name[:max(strings.LastIndexByte(d.Name, '.'), 0)]
-		out[name] = append(out[name], entry{key: d.Key})
+		out[name] = append(out[name], recordRef{key: d.Key})
 	}
 	return out, nil
 }
 
 // archive copies a service's records to the bucket and then deletes them from the store.
-func (a *Archiver) archive(ctx context.Context, name string, all []entry) error {
-	docs := make([]ArchivedDocument, 0, len(all))
-	writes := make([]store.Write, 0, len(all))
-	for _, e := range all {
+func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef) error {
+	docs := make([]ArchivedDocument, 0, len(refs))
+	writes := make([]store.Write, 0, len(refs))
+	for _, e := range refs {
 		d, err := a.Store.Get(ctx, e.key)
 		if errors.Is(err, store.ErrNotFound) {
 			continue
@@ -184,41 +182,41 @@ func (a *Archiver) archive(ctx context.Context, name string, all []entry) error 
 		writes = append(writes, store.Write{Key: d.Key, Expect: d.Version, Delete: true})
 	}
 	if len(docs) == 0 {
-		a.Writer.markDeleted(all)
+		a.Writer.removeFromIndex(refs)
 		return nil
 	}
 	if err := a.Writer.commit(ctx, nil); err != nil { // verifies leadership
 		return err
 	}
-	if err := a.trackWrite(func() error { return a.Archive.Write(ctx, name, docs, a.Now()) }); err != nil {
+	if err := a.trackBucketWrite(func() error { return a.Archive.Write(ctx, service, docs, a.Now()) }); err != nil {
 		return err
 	}
 	if err := a.Writer.commit(ctx, writes); err != nil {
 		return fmt.Errorf("cannot delete archived records from the store: %w", err)
 	}
-	a.Writer.markDeleted(all)
+	a.Writer.removeFromIndex(refs)
 	return nil
 }
 
 // archiveAll archives every record of a deleted service.
-func (a *Archiver) archiveAll(ctx context.Context, name string) error {
-	all := a.Writer.entries(name)
+func (a *Archiver) archiveAll(ctx context.Context, service string) error {
+	all := a.Writer.recordRefs(service)
 	policies, err := a.policyChanges(ctx)
 	if err != nil {
 		return err
 	}
-	all = append(all, policies[name]...)
+	all = append(all, policies[service]...)
 	for batch := range slices.Chunk(all, maxWritesPerCommit) {
-		if err := a.archive(ctx, name, batch); err != nil {
+		if err := a.archive(ctx, service, batch); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// RunEvidence writes buffered evidence to the bucket on each signal from full and when ctx is done.
-// It also deletes old evidence.
-func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
+// RunEvidenceFlusher writes buffered evidence to the bucket whenever flushDue is signaled, and a last
+// time when ctx is done. It also deletes old evidence.
+func (a *Archiver) RunEvidenceFlusher(ctx context.Context, flushDue <-chan struct{}) {
 	for written := 0; ; written++ {
 		select {
 		case <-ctx.Done():
@@ -226,12 +224,12 @@ func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 			defer cancel()
 			a.flushEvidence(last)
 			return
-		case <-full:
+		case <-flushDue:
 		}
 		a.flushEvidence(ctx)
-		if written%(trimEvery/evidence.FlushEvery) == 0 {
+		if written%(evidenceTrimIntervalSeconds/evidence.TicksPerFlush) == 0 {
 			now := a.Tick()
-			if err := a.Evidence.Trim(ctx, now-evidenceRetentionTicks, maxEvidenceBytes); err != nil && ctx.Err() == nil {
+			if err := a.Evidence.Trim(ctx, now-evidenceRetentionSeconds, maxEvidenceBytes); err != nil && ctx.Err() == nil {
 				a.Log.Warn("cannot delete old health data", "error", err)
 			}
 		}
@@ -243,7 +241,7 @@ func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 func (a *Archiver) flushEvidence(ctx context.Context) {
 	err := a.Writer.commit(ctx, nil)
 	if err == nil {
-		err = a.trackWrite(func() error { return a.Evidence.Flush(ctx) })
+		err = a.trackBucketWrite(func() error { return a.Evidence.Flush(ctx) })
 	}
 	if err != nil {
 		a.Log.Warn("cannot write health data to the storage bucket", "error", err)

@@ -65,7 +65,7 @@ func (b boundedBucket) Open(ctx context.Context, name string) (io.ReadCloser, bu
 			return x, err
 		}
 		defer r.Close()
-		body, err := io.ReadAll(io.LimitReader(r, maxPartBytes))
+		body, err := io.ReadAll(io.LimitReader(r, maxFileBytes))
 		return blob{body, info}, err
 	})
 	return io.NopCloser(bytes.NewReader(x.body)), x.info, err

@@ -18,69 +18,68 @@ import (
 type Record struct {
 	Service  string    `json:"service"`
 	Instance string    `json:"instance"`
-	At       time.Time `json:"at"` // for display only
-	Tick     int64     `json:"tick"`
+	At       time.Time `json:"at"`   // for display only
+	Tick     int64     `json:"tick"` // tick in which the verdict changed
 
 	From     eligibility.Verdict  `json:"from"`
 	FromRule eligibility.Rule     `json:"fromRule"`
 	To       eligibility.Verdict  `json:"to"`
 	Rule     eligibility.Rule     `json:"rule"`
 	Weight   eligibility.Permille `json:"weight"`
-	// Quarantined is true if the transition started a quarantine.
+	// Quarantined is true if this change started a quarantine.
 	Quarantined bool `json:"quarantined,omitempty"`
 
-	Reason  string   `json:"reason"`
-	Classes []string `json:"classes"` // one line each on probes, self-reports and requests
-	Next    string   `json:"next"`    // the condition for the next transition
+	Reason          string   `json:"reason"`
+	EvidenceSummary []string `json:"classes"` // one line each on probes, self-reports and outcomes
+	Next            string   `json:"next"`    // describes what would change the verdict again
 
-	// Late is true if the transition took effect before it was stored, because the store was slow.
-	Late bool `json:"late,omitempty"`
+	// StoredLate is true if the change took effect before it was stored, because the store was slow.
+	StoredLate bool `json:"late,omitempty"`
 
-	Row   registry.Instance `json:"row"`
-	State eligibility.State `json:"state"`
+	Registration registry.Instance `json:"row"`
+	State        eligibility.State `json:"state"`
 }
 
-// NewRecord returns the record of health change t, which happened to instance row at the given time.
-func NewRecord(t evaluate.Transition, row registry.Instance, at time.Time) Record {
-	explanation := t.Explain()
+// NewRecord returns the record of a change to inst's verdict.
+func NewRecord(change evaluate.Transition, inst registry.Instance, at time.Time) Record {
+	explanation := change.Explain()
 	return Record{
-		Service: t.Service, Instance: t.Instance, At: at, Tick: t.Tick,
-		From: t.From, FromRule: t.FromRule, To: t.To, Rule: t.Rule, Weight: t.Weight, Quarantined: t.Quarantined,
-		Reason: explanation.Reason, Classes: explanation.Signals, Next: explanation.Next,
-		Row: row, State: t.State,
+		Service: change.Service, Instance: change.Instance, At: at, Tick: change.Tick,
+		From: change.From, FromRule: change.FromRule, To: change.To, Rule: change.Rule, Weight: change.Weight, Quarantined: change.Quarantined,
+		Reason: explanation.Reason, EvidenceSummary: explanation.Signals, Next: explanation.Next,
+		Registration: inst, State: change.State,
 	}
 }
 
 // Key returns the record's store key. Keys sort chronologically within a service, and are unique
 // because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
-	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
+	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.Handle)}
 }
 
-// write returns an idempotent write of r.
-func (r Record) write() store.Write {
+func (r Record) toStoreWrite() store.Write {
 	b, err := json.Marshal(r)
 	if err != nil { // unreachable
-		panic("discovery: cannot encode a transition: " + err.Error())
+		panic("discovery: cannot encode a health history record: " + err.Error())
 	}
 	return store.Write{Key: r.Key(), Unconditional: true, Body: b}
 }
 
-// PolicyChange is the audit record of a change to a service's health contract or policy, or of an
-// operator's decision on ejections that needed approval (Kind "guard").
+// PolicyChange is the audit record of a change to a service's health contract or policy. With Kind
+// "guard", it records an operator's decision on ejections that the fraction guard blocked.
 type PolicyChange struct {
 	Service string        `json:"service"`
 	At      time.Time     `json:"at"`
 	By      string        `json:"by,omitempty"`
 	Kind    string        `json:"kind"` // "contract", "policy" or "guard"
 	Changes []FieldChange `json:"changes"`
-	// Before is the previously declared contract, if Kind is "contract".
-	Before json.RawMessage `json:"before,omitempty"`
+	// OldContract is the previously declared contract, if Kind is "contract".
+	OldContract json.RawMessage `json:"before,omitempty"`
 }
 
-// Store kinds of this package.
+// The kinds of document that this package keeps in the store.
 const (
-	KindTransition   = "transition"   // a Record, keyed by SERVICE.TICK.HANDLE
+	KindTransition   = "transition"   // a verdict change (Record), named by Record.Key
 	KindPolicyChange = "policychange" // a PolicyChange, keyed by SERVICE.ULID
 	KindInstance     = "instance"     // a registry.Instance, keyed by ID
 )
@@ -94,27 +93,28 @@ type FieldChange struct {
 
 // Quarantine is a period for which a flapping instance was kept out of rotation.
 type Quarantine struct {
-	Record // the transition that started it
+	Record // the verdict change that started the quarantine
 	// Seconds is the planned duration.
 	Seconds int64
-	// Causes lists the transitions that led to it, oldest first and ending with Record.
+	// Causes lists the verdict changes that led to the quarantine, oldest first. The last is Record.
 	Causes []Record
 }
 
-// Quarantines returns the quarantines found in a service's transitions, newest first.
-func Quarantines(all []Record) (out []Quarantine) {
-	all = slices.Clone(all)
-	slices.SortStableFunc(all, func(a, b Record) int { return cmp.Compare(a.Tick, b.Tick) })
-	moves := map[string][]Record{} // flaps since the last quarantine, by instance ID
-	for _, r := range all {
+// FindQuarantines returns the periods for which instances were kept out of rotation for flapping,
+// newest first. records is one service's history.
+func FindQuarantines(records []Record) (out []Quarantine) {
+	records = slices.Clone(records)
+	slices.SortStableFunc(records, func(a, b Record) int { return cmp.Compare(a.Tick, b.Tick) })
+	flaps := map[string][]Record{} // flaps since the last quarantine, by instance ID
+	for _, r := range records {
 		switch {
 		case r.Quarantined:
-			causes := append(moves[r.Instance], r)
+			causes := append(flaps[r.Instance], r)
 			causes = slices.DeleteFunc(causes, func(x Record) bool { return r.Tick-x.Tick >= eligibility.FlapWindow })
 			out = append(out, Quarantine{Record: r, Seconds: r.State.Quarantine.Until - r.Tick, Causes: causes})
-			delete(moves, r.Instance)
+			delete(flaps, r.Instance)
 		case r.isFlap():
-			moves[r.Instance] = append(moves[r.Instance], r)
+			flaps[r.Instance] = append(flaps[r.Instance], r)
 		}
 	}
 	slices.Reverse(out)

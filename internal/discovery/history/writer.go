@@ -1,5 +1,5 @@
-// Package history persists the results of discovery. A [Writer] stores transitions and instances,
-// and an [Archiver] moves old records and evidence to the bucket.
+// Package history persists the results of discovery. A [Writer] stores instances and their verdict
+// changes (transitions), and an [Archiver] moves old records and evidence to the bucket.
 package history
 
 import (
@@ -20,58 +20,59 @@ import (
 )
 
 const (
-	// commitWait limits how long storing a transition may delay a view. After that, the transition
-	// takes effect and is marked Late.
-	commitWait = 50 * time.Millisecond
-	// MaxStoredTransitions is the number of transitions per service that stay in the store, in addition
-	// to each registered instance's last one, which a rebuild needs.
+	// maxCommitWait limits how long publishing a verdict change waits for the change to be stored.
+	maxCommitWait = 50 * time.Millisecond
+	// MaxStoredTransitions is how many verdict changes per service stay in the store after archiving.
+	// Each registered instance's last change also stays, because a new leader resumes from it.
 	MaxStoredTransitions = 500
-	SlackTransitions     = 50
+	MaxExcessTransitions = 50 // allowed above the maximum before archiving starts
 	// maxPendingRecords limits the queue while the store is unavailable.
-	maxPendingRecords = 10_000
-	retryAfter        = time.Second
-	FinalWriteTimeout = time.Second // for flushing at the end of a term
+	maxPendingRecords  = 10_000
+	maxPendingWrites   = 1000 // limits StageWrite's queue in the same way
+	maxWritesPerCommit = 500
+	commitRetryDelay   = time.Second
+	FinalWriteTimeout  = time.Second // for the last flush when leadership ends
 )
 
-// Writer stores changes of health verdict (transitions) in order and in the background, together with
-// changed instances. It is safe for concurrent use.
+// Writer stores verdict changes and instances in the background. Verdict changes are stored in order.
+// It is safe for concurrent use.
 type Writer struct {
 	commit func(context.Context, []store.Write) error
 	names  *ownership.Tracker // which source owns each service name
 	log    *slog.Logger
 
-	mu        sync.Mutex
-	pending   []*pendingRecord
-	rows      map[string]instanceWrite         // pending, by instance ID
-	sent      map[string]instanceWrite         // in flight, by instance ID
-	posts     []store.Write                    // other pending writes
-	posting   int                              // length of the in-flight prefix of posts
-	staged    bool                             // a write was added since the last Queue
-	known     map[string]registry.Instance     // stored or staged values, by instance ID
-	writing   int                              // length of the in-flight prefix of pending
-	written   chan struct{}                    // closed when nothing is pending
-	wake      chan struct{}                    // capacity 1
-	stored    map[string][]entry               // by service, oldest first
-	last      map[string]map[string]lastChange // by service, then by instance ID
-	dropped   uint64                           // transitions lost because the queue was full
-	lateCount uint64                           // transitions that took effect before they were stored
+	mu                sync.Mutex
+	pendingRecords    []*pendingRecord
+	pendingInstances  map[string]instanceWrite         // by instance ID
+	instancesInFlight map[string]instanceWrite         // being committed, by instance ID
+	pendingWrites     []store.Write                    // added by StageWrite
+	writesInFlight    int                              // how many of pendingWrites are being committed
+	staged            bool                             // a write was staged since the last call to Queue
+	instances         map[string]registry.Instance     // latest stored or staged value, by instance ID
+	recordsInFlight   int                              // how many of pendingRecords are being committed
+	written           chan struct{}                    // closed when nothing is pending
+	wake              chan struct{}                    // capacity 1
+	storedRecords     map[string][]recordRef           // by service, oldest first
+	lastChanges       map[string]map[string]lastChange // by service, then by instance ID
+	dropped           uint64                           // records lost because the queue was full
+	lateCount         uint64                           // records that took effect before they were stored
 }
 
-// pendingRecord is a verdict transition that waits to be stored.
+// pendingRecord is a verdict change that is waiting to be stored.
 type pendingRecord struct {
 	Record
-	sentAsLate bool // value of Late in the last write
+	sentLateFlag bool // Record.StoredLate as last sent to the store; a mismatch forces a rewrite
 }
 
-// lastChange identifies an instance's latest stored transition.
+// lastChange identifies an instance's latest stored verdict change.
 type lastChange struct {
-	tick int64
-	at   time.Time
-	name string // of the record
+	tick       int64
+	at         time.Time
+	recordName string
 }
 
-// entry identifies a stored transition or policy change.
-type entry struct {
+// recordRef identifies a stored verdict change or policy change.
+type recordRef struct {
 	key      store.Key
 	instance string
 	tick     int64
@@ -82,57 +83,56 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	names := ownership.NewTracker(st, commit)
 	r := &Writer{
 		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
-		stored: map[string][]entry{}, last: map[string]map[string]lastChange{}, rows: map[string]instanceWrite{},
-		known: map[string]registry.Instance{},
+		storedRecords: map[string][]recordRef{}, lastChanges: map[string]map[string]lastChange{}, pendingInstances: map[string]instanceWrite{},
+		instances: map[string]registry.Instance{},
 	}
 	close(r.written)
 	return r
 }
 
-// index adds a stored record to the in-memory indexes.
-func (r *Writer) index(x Record) {
-	e := entry{x.Key(), x.Instance, x.Tick}
-	list := r.stored[x.Service]
-	if i, found := slices.BinarySearchFunc(list, e, func(a, b entry) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
-		r.stored[x.Service] = slices.Insert(list, i, e)
+func (r *Writer) addToIndex(x Record) {
+	e := recordRef{x.Key(), x.Instance, x.Tick}
+	list := r.storedRecords[x.Service]
+	if i, found := slices.BinarySearchFunc(list, e, func(a, b recordRef) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
+		r.storedRecords[x.Service] = slices.Insert(list, i, e)
 	}
-	if r.last[x.Service] == nil {
-		r.last[x.Service] = map[string]lastChange{}
+	if r.lastChanges[x.Service] == nil {
+		r.lastChanges[x.Service] = map[string]lastChange{}
 	}
-	if old := r.last[x.Service][x.Instance]; old.tick <= x.Tick {
-		r.last[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
+	if old := r.lastChanges[x.Service][x.Instance]; old.tick <= x.Tick {
+		r.lastChanges[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
 	}
 }
 
-// ChangedAt returns the time of an instance's last verdict or rule change.
+// ChangedAt returns the time of an instance's last stored verdict change, or zero if there is none.
 func (r *Writer) ChangedAt(service, instance string) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.last[service][instance].at
+	return r.lastChanges[service][instance].at
 }
 
-// Put queues the records, and waits up to commitWait for them and other new writes to be stored.
-func (r *Writer) Put(ctx context.Context, all []Record) {
-	written, queued := r.Queue(all)
+// QueueAndWait calls Queue and waits up to maxCommitWait for the writes to be stored.
+func (r *Writer) QueueAndWait(ctx context.Context, records []Record) {
+	written, queued := r.Queue(records)
 	if !queued {
 		return
 	}
-	timer := time.NewTimer(commitWait)
+	timer := time.NewTimer(maxCommitWait)
 	defer timer.Stop()
 	select {
 	case <-written:
 	case <-timer.C:
-		r.markLate()
+		r.markPendingLate()
 	case <-ctx.Done():
 	}
 }
 
-// Queue starts storing the records and any writes added by Stage, StageDelete or Post. written is
-// closed when all are stored. queued is false if nothing is new, even if earlier writes are pending.
-func (r *Writer) Queue(all []Record) (written <-chan struct{}, queued bool) {
+// Queue starts storing the records and all staged writes. It returns a channel that is closed once
+// they are stored, or nil and false if there is nothing new to store.
+func (r *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(all) == 0 && !r.staged {
+	if len(records) == 0 && !r.staged {
 		return nil, false
 	}
 	r.staged = false
@@ -141,24 +141,24 @@ func (r *Writer) Queue(all []Record) (written <-chan struct{}, queued bool) {
 		r.written = make(chan struct{})
 	default: // earlier writes are pending
 	}
-	for _, x := range all {
-		r.pending = append(r.pending, &pendingRecord{Record: x})
+	for _, x := range records {
+		r.pendingRecords = append(r.pendingRecords, &pendingRecord{Record: x})
 	}
-	if excess := len(r.pending) - maxPendingRecords; excess > 0 && excess <= len(r.pending)-r.writing {
-		r.pending = slices.Delete(r.pending, r.writing, r.writing+excess)
+	if excess := len(r.pendingRecords) - maxPendingRecords; excess > 0 && excess <= len(r.pendingRecords)-r.recordsInFlight {
+		r.pendingRecords = slices.Delete(r.pendingRecords, r.recordsInFlight, r.recordsInFlight+excess)
 		r.dropped += uint64(excess)
 	}
 	notify.Signal(r.wake)
 	return r.written, true
 }
 
-// markLate marks all pending transitions as having taken effect before being stored.
-func (r *Writer) markLate() {
+// markPendingLate notes in each pending record that the change took effect before it was stored.
+func (r *Writer) markPendingLate() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, w := range r.pending {
-		if !w.Late {
-			w.Late = true
+	for _, w := range r.pendingRecords {
+		if !w.StoredLate {
+			w.StoredLate = true
 			r.lateCount++
 		}
 	}
@@ -171,17 +171,16 @@ func (r *Writer) Run(ctx context.Context) {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), FinalWriteTimeout)
 			defer cancel()
-			r.write(last)
+			r.commitNextBatch(last)
 			return
 		case <-r.wake:
 		}
-		for r.write(ctx) && ctx.Err() == nil {
+		for r.commitNextBatch(ctx) && ctx.Err() == nil {
 		}
 	}
 }
 
-// write commits one batch and reports whether more writes are pending.
-func (r *Writer) write(ctx context.Context) (more bool) {
+func (r *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
 	writes := r.nextBatch()
 	if len(writes) == 0 {
 		return r.finishBatch(true)
@@ -189,56 +188,54 @@ func (r *Writer) write(ctx context.Context) (more bool) {
 	err := r.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
 		r.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
-		r.markLate()
-		retry.Sleep(ctx, retryAfter)
+		r.markPendingLate()
+		retry.Sleep(ctx, commitRetryDelay)
 	}
 	return r.finishBatch(err == nil)
 }
 
-const maxWritesPerCommit = 500
-
 func (r *Writer) nextBatch() (writes []store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.writing = min(len(r.pending), maxWritesPerCommit)
-	for _, w := range r.pending[:r.writing] {
-		w.sentAsLate = w.Late
-		writes = append(writes, w.write())
+	r.recordsInFlight = min(len(r.pendingRecords), maxWritesPerCommit)
+	for _, w := range r.pendingRecords[:r.recordsInFlight] {
+		w.sentLateFlag = w.StoredLate
+		writes = append(writes, w.toStoreWrite())
 	}
-	r.posting = min(len(r.posts), maxWritesPerCommit-len(writes))
-	writes = append(writes, r.posts[:r.posting]...)
-	r.sent = map[string]instanceWrite{}
-	for id, w := range r.rows {
+	r.writesInFlight = min(len(r.pendingWrites), maxWritesPerCommit-len(writes))
+	writes = append(writes, r.pendingWrites[:r.writesInFlight]...)
+	r.instancesInFlight = map[string]instanceWrite{}
+	for id, w := range r.pendingInstances {
 		if len(writes) == maxWritesPerCommit {
 			break
 		}
-		writes, r.sent[id] = append(writes, w.write(id)), w
+		writes, r.instancesInFlight[id] = append(writes, w.toStoreWrite(id)), w
 	}
 	return writes
 }
 
 // finishBatch dequeues the in-flight writes if they were committed, and reports whether any remain.
-func (r *Writer) finishBatch(committed bool) (more bool) {
+func (r *Writer) finishBatch(committed bool) (morePending bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if committed {
-		rewrite := r.pending[:0:0]
-		for _, w := range r.pending[:r.writing] {
-			r.index(w.Record)
-			if w.Late != w.sentAsLate {
+		rewrite := r.pendingRecords[:0:0]
+		for _, w := range r.pendingRecords[:r.recordsInFlight] {
+			r.addToIndex(w.Record)
+			if w.StoredLate != w.sentLateFlag {
 				rewrite = append(rewrite, w)
 			}
 		}
-		r.pending = append(rewrite, r.pending[r.writing:]...)
-		r.posts = r.posts[r.posting:]
-		for id, w := range r.sent {
-			if r.rows[id] == w { // unchanged during the commit
-				delete(r.rows, id)
+		r.pendingRecords = append(rewrite, r.pendingRecords[r.recordsInFlight:]...)
+		r.pendingWrites = r.pendingWrites[r.writesInFlight:]
+		for id, w := range r.instancesInFlight {
+			if r.pendingInstances[id] == w { // unchanged during the commit
+				delete(r.pendingInstances, id)
 			}
 		}
 	}
-	r.writing, r.posting = 0, 0
-	left := len(r.pending) + len(r.rows) + len(r.posts)
+	r.recordsInFlight, r.writesInFlight = 0, 0
+	left := len(r.pendingRecords) + len(r.pendingInstances) + len(r.pendingWrites)
 	if left == 0 && committed {
 		select {
 		case <-r.written: // already closed
@@ -249,11 +246,10 @@ func (r *Writer) finishBatch(committed bool) (more bool) {
 	return left > 0
 }
 
-// services returns the names of the services that have records.
-func (r *Writer) services() []string {
+func (r *Writer) servicesWithRecords() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.stored))
+	return slices.Collect(maps.Keys(r.storedRecords))
 }
 
 // Counts returns how many health changes took effect before being stored, and how many were lost.
@@ -263,79 +259,75 @@ func (r *Writer) Counts() (late, dropped uint64) {
 	return r.lateCount, r.dropped
 }
 
-// maxPendingPosts limits the writes queued by Post while the store is unavailable.
-const maxPendingPosts = 1000
-
-// Post queues an arbitrary store write for the next commit, without waiting for it.
-func (r *Writer) Post(w store.Write) {
+// StageWrite adds an arbitrary store write to the next batch.
+func (r *Writer) StageWrite(w store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.posts, r.staged = append(r.posts, w), true
-	if excess := len(r.posts) - maxPendingPosts; excess > 0 && r.posting == 0 {
-		r.posts = slices.Delete(r.posts, 0, excess)
+	r.pendingWrites, r.staged = append(r.pendingWrites, w), true
+	if excess := len(r.pendingWrites) - maxPendingWrites; excess > 0 && r.writesInFlight == 0 {
+		r.pendingWrites = slices.Delete(r.pendingWrites, 0, excess)
 	}
 }
 
 // instanceWrite is a pending update or deletion of a stored instance.
 type instanceWrite struct {
-	row     registry.Instance
-	deleted bool
+	instance registry.Instance
+	deleted  bool
 }
 
-// write returns the corresponding idempotent store write.
-func (w instanceWrite) write(id string) store.Write {
-	key := store.Key{Kind: KindInstance, Name: id}
+func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
+	key := store.Key{Kind: KindInstance, Name: instanceID}
 	if w.deleted {
 		return store.Write{Key: key, Unconditional: true, Delete: true}
 	}
-	b, err := json.Marshal(w.row)
+	b, err := json.Marshal(w.instance)
 	if err != nil { // unreachable
 		panic("discovery: cannot encode an instance: " + err.Error())
 	}
 	return store.Write{Key: key, Unconditional: true, Body: b}
 }
 
-// persistentFields returns x without the fields that need no storing because its source resends them.
-func persistentFields(x registry.Instance) registry.Instance {
-	x.Listening, x.Expired, x.Missing = false, false, 0
+// withoutTransientFields clears the fields that a new leader recomputes instead of loading.
+func withoutTransientFields(x registry.Instance) registry.Instance {
+	x.Listening, x.Expired, x.MissedListings = false, false, 0
 	return x
 }
 
-// Stage adds an instance to the next batch if it differs from the stored one.
-func (r *Writer) Stage(x registry.Instance) {
-	x = persistentFields(x)
+// StageInstance adds an instance to the next batch if it differs from the stored one.
+func (r *Writer) StageInstance(x registry.Instance) {
+	x = withoutTransientFields(x)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if old, known := r.known[x.ID]; known && old == x {
+	if old, known := r.instances[x.ID]; known && old == x {
 		return
 	}
-	r.known[x.ID], r.rows[x.ID], r.staged = x, instanceWrite{row: x}, true
+	r.instances[x.ID], r.pendingInstances[x.ID], r.staged = x, instanceWrite{instance: x}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
 func (r *Writer) StageDelete(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.known, id)
-	r.rows[id], r.staged = instanceWrite{deleted: true}, true
+	delete(r.instances, id)
+	r.pendingInstances[id], r.staged = instanceWrite{deleted: true}, true
 }
 
 // archivable returns a service's records that exceed the count or age limit. It excludes each
 // registered instance's last record, from which a new leader resumes.
-func (r *Writer) archivable(service string, now int64, registered func(id string) bool) (excess []entry) {
-	list := r.entries(service)
+func (r *Writer) archivable(service string, nowTick int64, registered func(id string) bool) (excess []recordRef) {
+	list := r.recordRefs(service)
 	last := map[string]string{} // record name by instance ID
 	for _, e := range list {
 		last[e.instance] = e.key.Name
 	}
 	n, old := 0, false
-	if len(list) > MaxStoredTransitions+SlackTransitions {
+	if len(list) > MaxStoredTransitions+MaxExcessTransitions {
 		n = len(list) - MaxStoredTransitions
 	}
 	for i, e := range list {
 		needed := last[e.instance] == e.key.Name && registered(e.instance)
-		if !needed && (i < n || now-e.tick > ArchiveMinAgeTicks) {
-			excess, old = append(excess, e), old || now-e.tick > ArchiveAfterTicks
+		if !needed && (i < n || nowTick-e.tick > ArchiveBatchAgeSeconds) {
+			excess, old = append(excess, e), old || nowTick-e.tick > ArchiveTriggerAgeSeconds
 		}
 	}
 	if n == 0 && !old {
@@ -344,63 +336,61 @@ func (r *Writer) archivable(service string, now int64, registered func(id string
 	return excess[:min(len(excess), maxWritesPerCommit)]
 }
 
-// entries returns a service's stored records, oldest first.
-func (r *Writer) entries(service string) []entry {
+// recordRefs lists a service's stored records, oldest first.
+func (r *Writer) recordRefs(service string) []recordRef {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]entry(nil), r.stored[service]...)
+	return append([]recordRef(nil), r.storedRecords[service]...)
 }
 
-// markDeleted removes deleted records from the indexes.
-func (r *Writer) markDeleted(all []entry) {
+func (r *Writer) removeFromIndex(deleted []recordRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	gone := map[string]bool{} // by record name
-	for _, e := range all {
+	for _, e := range deleted {
 		gone[e.key.Name] = true
 	}
-	for name, list := range r.stored {
-		r.stored[name] = slices.DeleteFunc(list, func(e entry) bool { return gone[e.key.Name] })
-		maps.DeleteFunc(r.last[name], func(_ string, x lastChange) bool { return gone[x.name] })
-		if len(r.stored[name]) == 0 {
-			delete(r.stored, name)
-			delete(r.last, name)
+	for name, list := range r.storedRecords {
+		r.storedRecords[name] = slices.DeleteFunc(list, func(e recordRef) bool { return gone[e.key.Name] })
+		maps.DeleteFunc(r.lastChanges[name], func(_ string, x lastChange) bool { return gone[x.recordName] })
+		if len(r.storedRecords[name]) == 0 {
+			delete(r.storedRecords, name)
+			delete(r.lastChanges, name)
 		}
 	}
 }
 
-// Stored returns the number of transitions in the store.
-func (r *Writer) Stored() (n int) {
+// StoredCount returns the number of verdict changes in the store.
+func (r *Writer) StoredCount() (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, list := range r.stored {
+	for _, list := range r.storedRecords {
 		n += len(list)
 	}
 	return n
 }
 
-// Persist stores an instance synchronously and reserves its service's name for the instance's source,
-// such as leases. The name is released when the last instance stored this way is deleted.
-func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
-	err := r.names.Create(ctx, ownerOf(x), instanceWrite{row: persistentFields(x)}.write(x.ID))
+// CreateInstance stores an instance synchronously. It also reserves the service name, so that no
+// other source can register instances under it. Deleting the last such instance releases the name.
+func (r *Writer) CreateInstance(ctx context.Context, x registry.Instance) error {
+	err := r.names.Create(ctx, serviceOwnership(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
 	if err != nil {
 		r.StageDelete(x.ID) // it may have been stored despite the error
 	}
 	return err
 }
 
-// Adopt takes over the service names that earlier leaders reserved for a source with Persist. rows
-// holds the stored instances and owners the stored reservations. Names for which the source has no
-// instance left are released.
-func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance, owners []store.Document) {
+// RestoreReservations resumes tracking the service names that earlier leaders reserved for a source.
+// It releases the names under which that source has no instance left.
+func (r *Writer) RestoreReservations(source registry.Source, instances map[string]registry.Instance, reservations []store.Document) {
 	used := map[string]bool{}
-	for id, x := range rows {
+	for id, x := range instances {
 		if x.Source == source {
 			used[x.Service] = true
-			r.names.Track(ownerOf(x), store.Key{Kind: KindInstance, Name: id})
+			r.names.Track(serviceOwnership(x), store.Key{Kind: KindInstance, Name: id})
 		}
 	}
-	for _, d := range owners {
+	for _, d := range reservations {
 		var owner ownership.Record
 		if !used[d.Name] && json.Unmarshal(d.Body, &owner) == nil && owner.Source == string(source) {
 			// Deleting a placeholder releases the name unless an instance is created first.
@@ -411,12 +401,12 @@ func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance
 	}
 }
 
-func ownerOf(x registry.Instance) ownership.Record {
+func serviceOwnership(x registry.Instance) ownership.Record {
 	return ownership.Record{Service: x.Service, Source: string(x.Source)}
 }
 
-// Load indexes the stored transitions and instances, skipping corrupt ones. It returns each
-// instance's last transition and the instances, by ID. It must be called before Run.
+// Load initializes the Writer from stored documents, skipping corrupt ones. Both results are keyed by
+// instance ID: the latest verdict change, and the instance itself. Load must be called before Run.
 func (r *Writer) Load(transitions, instances []store.Document) (map[string]Record, map[string]registry.Instance) {
 	last := map[string]Record{}
 	for _, d := range transitions {
@@ -425,19 +415,19 @@ func (r *Writer) Load(transitions, instances []store.Document) (map[string]Recor
 			r.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", err)
 			continue
 		}
-		r.index(x)
+		r.addToIndex(x)
 		if last[x.Instance].Tick <= x.Tick {
 			last[x.Instance] = x
 		}
 	}
-	clear(r.known)
+	clear(r.instances)
 	for _, d := range instances {
 		var x registry.Instance
 		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.Handle == 0 {
 			r.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}
-		r.known[x.ID] = x
+		r.instances[x.ID] = x
 	}
-	return last, maps.Clone(r.known)
+	return last, maps.Clone(r.instances)
 }

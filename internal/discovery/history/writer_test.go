@@ -10,8 +10,8 @@ import (
 
 func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
 	r, registered := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
-	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveMinAgeTicks + 100: "gone"} {
-		r.index(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
+	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveBatchAgeSeconds + 100: "gone"} {
+		r.addToIndex(Record{Service: "s", Instance: id, Tick: tick, Registration: registry.Instance{Handle: 1}})
 	}
 	names := func(now int64) (out []int64) {
 		for _, e := range r.archivable("s", now, registered) {
@@ -19,10 +19,10 @@ func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
 		}
 		return out
 	}
-	if got := names(ArchiveAfterTicks + 20); got != nil {
+	if got := names(ArchiveTriggerAgeSeconds + 20); got != nil {
 		t.Errorf("archivable before the age limit = %v, want none", got)
 	}
-	if d := cmp.Diff([]int64{20, 30}, names(ArchiveAfterTicks+21)); d != "" { // excludes recent records and a live instance's last
+	if d := cmp.Diff([]int64{20, 30}, names(ArchiveTriggerAgeSeconds+21)); d != "" { // excludes recent records and a live instance's last
 		t.Error(d)
 	}
 }

@@ -15,52 +15,53 @@ import (
 // DefaultMaxLag is the age at which a source's data is stale, unless it sets Traits.MaxLag.
 const DefaultMaxLag = 10 * time.Second
 
-// SourceState summarizes one scope of a source, such as a host: its instance counts and data age.
-type SourceState struct {
+// ScopeStatus holds the instance counts and data age for one scope. A scope is a group of instances
+// that a source reports together, such as those on one host.
+type ScopeStatus struct {
 	Source             registry.Source
-	Name               string        // of the scope
+	Scope              string        // such as the host's name
 	Listed, Registered int           // running instances at the source and in the registry
-	Reported           bool          // whether it has reported to the current leader
-	Lag, MaxLag        time.Duration // the age of its data, and the source's limit
+	Reported           bool          // whether the current leader has received a full report
+	Lag, MaxLag        time.Duration // age of the data, and the age at which it is stale
 }
 
-// Current reports whether the source has reported its instances within its maximum lag.
-func (s SourceState) Current() bool { return s.Reported && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
+// IsFresh reports whether the source has reported its instances within its maximum lag.
+func (s ScopeStatus) IsFresh() bool { return s.Reported && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
 
-// Values of Difference.Kind. Any other value is the name of a field.
+// Values of Difference.Kind. Kind may also name an instance field that differs, such as "address".
 const (
-	Unregistered       = "unregistered" // listed but not registered
-	Missing            = "missing"      // registered but not listed
-	UnconfirmedRemoval = "unconfirmed"  // missing, and the removal awaits confirmation
-	Expired            = "expired"      // registered but not renewed in time
+	Unregistered       = "unregistered" // reported by the source, but not in the registry
+	Missing            = "missing"      // in the registry, but not reported by the source
+	UnconfirmedRemoval = "unconfirmed"  // like Missing, but kept until a second check confirms it
+	Expired            = "expired"      // in the registry, but its lease was not renewed in time
 )
 
 // Difference is a disagreement between a source and the registry about an instance.
 type Difference struct {
 	Source                     registry.Source
-	Name                       string // the reporting part of the source, such as a host
+	Scope                      string // the instance's group within the source, such as its host
 	Service, Instance          string
 	Kind                       string
-	SourceValue, RegistryValue string // the values in the source and in the registry
+	SourceValue, RegistryValue string
 }
 
 // Compare returns the state of each source, and where its instances differ from the registry's. With
 // useCache, it skips the instance lists that are already known to match.
-func (in *Inventory) Compare(useCache bool) (states []SourceState, differences []Difference) {
-	for _, s := range in.sinks {
-		names := slices.AppendSeq(slices.Collect(maps.Keys(s.scopes)), in.reg.Scopes(s.name))
+func (inv *Inventory) Compare(useCache bool) (states []ScopeStatus, differences []Difference) {
+	for _, s := range inv.sinks {
+		names := slices.AppendSeq(slices.Collect(maps.Keys(s.scopes)), inv.reg.Scopes(s.name))
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
-			state := SourceState{Source: s.name, Name: name, MaxLag: s.traits.MaxLag}
+			state := ScopeStatus{Source: s.name, Scope: name, MaxLag: s.traits.MaxLag}
 			if sc := s.scopes[name]; sc != nil {
-				differences = append(differences, in.compareListing(sc, useCache, &state)...)
+				differences = append(differences, inv.compareListing(sc, useCache, &state)...)
 			} else {
-				rows := in.running(scopeID{s.name, name})
-				if state.Registered = len(rows); len(rows) == 0 {
+				instances := inv.runningInstances(scopeID{s.name, name})
+				if state.Registered = len(instances); len(instances) == 0 {
 					continue
 				}
-				if s.traits.Renewed {
-					differences = append(differences, in.compareRenewals(rows, &state)...)
+				if s.traits.LeaseBased {
+					differences = append(differences, inv.findExpiredLeases(instances, &state)...)
 				}
 			}
 			states = append(states, state)
@@ -69,54 +70,55 @@ func (in *Inventory) Compare(useCache bool) (states []SourceState, differences [
 	return states, differences
 }
 
-// compareListing returns how the instances listed by sc, such as a host, differ from the registry. It
-// fills in state's counts and lag. With useCache, it skips a list that is known to match.
-func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState) []Difference {
-	state.Reported, state.Lag = !sc.listing.Partial, sc.listing.Age
+// compareListing returns the differences between sc's instance list and the registry. It sets the
+// instance counts and data age in status. With useCache, it skips a list that is known to match.
+func (inv *Inventory) compareListing(sc *scope, useCache bool, status *ScopeStatus) []Difference {
+	status.Reported, status.Lag = !sc.listing.Partial, sc.listing.Age
 	if !sc.failingSince.IsZero() {
-		state.Lag += time.Since(sc.failingSince)
+		status.Lag += time.Since(sc.failingSince)
 	}
-	if useCache && sc.synced != nil {
-		state.Listed, state.Registered = sc.synced.running, sc.synced.running
+	if useCache && sc.cachedSummary != nil {
+		status.Listed, status.Registered = sc.cachedSummary.running, sc.cachedSummary.running
 		return nil
 	}
-	state.Listed, state.Registered = in.summarize(sc).running, len(in.running(sc.scopeID))
+	status.Listed, status.Registered = inv.summarize(sc).running, len(inv.runningInstances(sc.scopeID))
 	if sc.listing.Partial {
 		return nil
 	}
-	return in.differences(sc)
+	return inv.diffAgainstRegistry(sc)
 }
 
-// compareRenewals returns a difference for each expired lease in rows, and fills in state.
-func (in *Inventory) compareRenewals(rows []registry.Instance, state *SourceState) (out []Difference) {
-	state.Reported, state.Lag = true, math.MaxInt64
-	for _, x := range rows {
-		age := time.Duration(max(in.cfg.Eval.Now()-in.state(x.ID).renewedAt, 0)) * time.Second
-		state.Lag = min(state.Lag, age)
+// findExpiredLeases returns an entry of kind Expired for each instance whose lease has run out. It
+// also records in status the number of live leases and the time since the latest renewal.
+func (inv *Inventory) findExpiredLeases(instances []registry.Instance, status *ScopeStatus) (out []Difference) {
+	status.Reported, status.Lag = true, math.MaxInt64
+	for _, x := range instances {
+		age := time.Duration(max(inv.cfg.Eval.Now()-inv.ensureState(x.ID).renewedAt, 0)) * time.Second
+		status.Lag = min(status.Lag, age)
 		if x.Expired {
 			out = append(out, newDifference(x, Expired, fmt.Sprintf("renewed %s ago", age), "registered"))
 		}
 	}
-	state.Listed = len(rows) - len(out)
+	status.Listed = len(instances) - len(out)
 	return out
 }
 
-// differences returns where the registry disagrees with the instances listed by sc, such as a host.
-func (in *Inventory) differences(sc *scope) (out []Difference) {
+// diffAgainstRegistry returns the differences between sc's instance list and the registry.
+func (inv *Inventory) diffAgainstRegistry(sc *scope) (out []Difference) {
 	listed := map[string]bool{}
 	for _, i := range sc.instances() {
 		listed[i.ID] = true
-		want := in.entry(sc.scopeID, sc.deployed, i)
-		if x, known := in.reg.Get(i.ID); known {
+		want := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)
+		if x, known := inv.reg.Get(i.ID); known {
 			out = append(out, compareFields(want, x)...)
 		} else if !i.Gone {
 			out = append(out, newDifference(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
 		}
 	}
-	for _, x := range in.running(sc.scopeID) {
+	for _, x := range inv.runningInstances(sc.scopeID) {
 		switch {
 		case listed[x.ID]:
-		case x.Missing > 0:
+		case x.MissedListings > 0:
 			out = append(out, newDifference(x, UnconfirmedRemoval, "-", "registered"))
 		default:
 			out = append(out, newDifference(x, Missing, "-", "registered"))
@@ -128,34 +130,34 @@ func (in *Inventory) differences(sc *scope) (out []Difference) {
 	return out
 }
 
-func newDifference(x registry.Instance, kind, listed, registered string) Difference {
-	return Difference{x.Source, x.Scope, x.Service, x.ID, kind, listed, registered}
+func newDifference(inst registry.Instance, kind, sourceValue, registryValue string) Difference {
+	return Difference{inst.Source, inst.Scope, inst.Service, inst.ID, kind, sourceValue, registryValue}
 }
 
-func compareFields(want, got registry.Instance) (out []Difference) {
-	for _, f := range []struct{ name, want, got string }{
-		{"source", string(want.Source), string(got.Source)},
-		{"scope", want.Scope, got.Scope},
-		{"service", want.Service, got.Service},
-		{"host", want.Host, got.Host},
-		{"revision", want.Revision, got.Revision},
-		{"slot", want.Slot, got.Slot},
-		{"zone", want.Zone, got.Zone},
-		{"address", want.Address, got.Address},
-		{"listening", strconv.FormatBool(want.Listening), strconv.FormatBool(got.Listening)},
-		{"terminating", strconv.FormatBool(want.Terminating), strconv.FormatBool(got.Terminating)},
-		{"gone", strconv.FormatBool(want.Gone), strconv.FormatBool(got.Gone)},
+func compareFields(reported, registered registry.Instance) (out []Difference) {
+	for _, f := range []struct{ name, reported, registered string }{
+		{"source", string(reported.Source), string(registered.Source)},
+		{"scope", reported.Scope, registered.Scope},
+		{"service", reported.Service, registered.Service},
+		{"host", reported.Host, registered.Host},
+		{"revision", reported.Revision, registered.Revision},
+		{"slot", reported.Slot, registered.Slot},
+		{"zone", reported.Zone, registered.Zone},
+		{"address", reported.Address, registered.Address},
+		{"listening", strconv.FormatBool(reported.Listening), strconv.FormatBool(registered.Listening)},
+		{"terminating", strconv.FormatBool(reported.Terminating), strconv.FormatBool(registered.Terminating)},
+		{"gone", strconv.FormatBool(reported.Gone), strconv.FormatBool(registered.Gone)},
 	} {
-		if f.want != f.got {
-			out = append(out, newDifference(want, f.name, f.want, f.got))
+		if f.reported != f.registered {
+			out = append(out, newDifference(reported, f.name, f.reported, f.registered))
 		}
 	}
 	return out
 }
 
-// running returns the registered instances that id, such as a host, reported and that are not gone.
-func (in *Inventory) running(id scopeID) []registry.Instance {
-	return slices.DeleteFunc(in.reg.InScope(id.source, id.name), isGone)
+// runningInstances returns the registry's running instances for one host or other reporter.
+func (inv *Inventory) runningInstances(reporter scopeID) []registry.Instance {
+	return slices.DeleteFunc(inv.reg.InScope(reporter.source, reporter.name), isGone)
 }
 
 func isGone(x registry.Instance) bool { return x.Gone }

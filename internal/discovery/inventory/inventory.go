@@ -18,18 +18,18 @@ import (
 )
 
 const (
-	// LingerTicks is how many seconds an instance stays visible after it is gone.
-	LingerTicks = 2
-	// WithdrawTicks is how many seconds an instance that is due to stop counts as terminating without
-	// confirmation by its source. An unacknowledged stop command may be executed late.
-	WithdrawTicks = 90
+	// ExitedRetentionTicks is how long an exited instance stays registered after it was last reported.
+	ExitedRetentionTicks = 2
+	// PlannedStopTicks is how long an instance is kept out of rotation while it waits to be stopped. It
+	// allows for a host that executes the stop command late.
+	PlannedStopTicks = 90
 )
 
 // Deployments is the controller state needed to track the instances that Fairlead deploys.
 type Deployments interface {
 	HasService(service string) bool
 	StoppingSlots(service string) (slots []string)
-	Excluded(scope string) bool // whether the host is revoked or retired
+	IsHostExcluded(host string) bool // whether the host is revoked or retired
 }
 
 // Config connects an Inventory to the rest of discovery. All fields are required.
@@ -39,7 +39,7 @@ type Config struct {
 	Sources     []source.Source
 	Registry    *registry.Registry
 	Eval        *evaluate.Evaluator
-	Ingest      *evidence.Ingest
+	Ingest      *evidence.Collector
 	Deployments Deployments
 	Log         *slog.Logger
 
@@ -49,7 +49,7 @@ type Config struct {
 	Wake      func() // requests publication before the next tick
 	OnChange  func(registry.Instance)
 	OnRemove  func(registry.Instance)
-	OnUnready func(handle uint32, at time.Time) // a once-ready instance is unready or draining
+	OnUnready func(numericID uint32, at time.Time) // called when a previously ready instance reports unready or draining
 }
 
 // Inventory keeps the leader's registry in line with the instances that hosts and other sources
@@ -57,181 +57,180 @@ type Config struct {
 type Inventory struct {
 	cfg                 Config
 	reg                 *registry.Registry
-	sinks               []*sink
+	sinks               []*sourceSink             // one per source
 	instances           map[string]*instanceState // by ID
-	withdrawn           map[string]int64          // tick of each planned stop in effect, by instance ID
-	withPendingRemovals map[string]bool           // services that may have unconfirmed removals
-	unconfirmedTotal    uint64
+	plannedStops        map[string]int64          // tick at which the stop was planned, by instance ID
+	withPendingRemovals map[string]bool           // services that may have missing instances awaiting a second check
+	deferredRemovals    uint64                    // times that a missing instance was kept for a second check
 }
 
 // instanceState is what the inventory knows about an instance beyond its registry entry.
 type instanceState struct {
-	handle      uint32 // numeric ID assigned by an earlier leader, or zero
-	unconfirmed bool   // loaded from the store and not yet reported to this leader
-	renewedAt   int64  // tick of the last Create or Report
-	goneAt      int64  // tick since which it is gone and unlisted, or zero
-	readiness   source.Readiness
+	numericID      uint32 // numeric ID assigned by an earlier leader, or zero
+	awaitingReport bool   // loaded from the store and not yet reported to this leader
+	renewedAt      int64  // tick of its registration or latest readiness report
+	unlistedAt     int64  // tick at which its source stopped reporting it after it exited, or zero
+	readiness      source.Readiness
 }
 
-// New returns an Inventory. handles maps instance IDs to the numeric IDs that earlier leaders
-// assigned, which the instances keep.
-func New(cfg Config, handles map[string]uint32) *Inventory {
-	in := &Inventory{
+// New returns an Inventory. numericIDs holds the numbers that earlier leaders assigned to instances,
+// by instance ID. The instances keep those numbers.
+func New(cfg Config, numericIDs map[string]uint32) *Inventory {
+	inv := &Inventory{
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
-		withdrawn: map[string]int64{}, withPendingRemovals: map[string]bool{},
+		plannedStops: map[string]int64{}, withPendingRemovals: map[string]bool{},
 	}
-	for id, handle := range handles {
-		in.state(id).handle = handle
+	for id, handle := range numericIDs {
+		inv.ensureState(id).numericID = handle
 	}
 	for _, s := range cfg.Sources {
-		in.sinks = append(in.sinks, &sink{
-			in: in, name: s.Name(), traits: s.Traits(),
+		inv.sinks = append(inv.sinks, &sourceSink{
+			inv: inv, name: s.Name(), traits: s.Traits(),
 			scopes: map[string]*scope{}, started: make(chan struct{}),
 		})
 	}
-	return in
+	return inv
 }
 
-func (in *Inventory) state(id string) *instanceState {
-	if in.instances[id] == nil {
-		in.instances[id] = &instanceState{}
+func (inv *Inventory) ensureState(id string) *instanceState {
+	if inv.instances[id] == nil {
+		inv.instances[id] = &instanceState{}
 	}
-	return in.instances[id]
+	return inv.instances[id]
 }
 
-// sinkOf returns the report receiver for x's source, or an empty one if the source was removed.
-func (in *Inventory) sinkOf(x registry.Instance) *sink {
-	for _, s := range in.sinks {
-		if s.name == x.Source {
+// sinkOf returns the sink of inst's source, or an empty sink if that source was removed.
+func (inv *Inventory) sinkOf(inst registry.Instance) *sourceSink {
+	for _, s := range inv.sinks {
+		if s.name == inst.Source {
 			return s
 		}
 	}
-	return &sink{}
+	return &sourceSink{}
 }
 
-// Restore registers an instance loaded from the store, without calling OnChange. tick is the current
-// second.
-func (in *Inventory) Restore(x registry.Instance, tick int64) registry.Instance {
-	state, deployed := in.state(x.ID), in.sinkOf(x).traits.Deployed
-	state.renewedAt, state.unconfirmed = tick+1, deployed
-	if deployed && slices.Contains(in.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
-		x.Terminating, in.withdrawn[x.ID] = true, tick
+// Restore registers an instance loaded from the store, without calling OnChange.
+func (inv *Inventory) Restore(x registry.Instance, nowTick int64) registry.Instance {
+	state, deployed := inv.ensureState(x.ID), inv.sinkOf(x).traits.Deployed
+	state.renewedAt, state.awaitingReport = nowTick+1, deployed
+	if deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
+		x.Terminating, inv.plannedStops[x.ID] = true, nowTick
 	}
-	in.reg.Put(x)
+	inv.reg.Put(x)
 	return x
 }
 
 // Start runs each source in a goroutine of group until ctx ends, and returns when all have started.
-func (in *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
-	for i, s := range in.sinks {
-		group.Go(func() { in.cfg.Sources[i].Run(ctx, s) })
+func (inv *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
+	for i, s := range inv.sinks {
+		group.Go(func() { inv.cfg.Sources[i].Run(ctx, s) })
 		<-s.started
 	}
-	in.Refresh(false)
-	in.cfg.Lock.Lock()
-	defer in.cfg.Lock.Unlock()
-	for _, sc := range in.changedScopes() {
+	inv.Refresh(false)
+	inv.cfg.Lock.Lock()
+	defer inv.cfg.Lock.Unlock()
+	for _, sc := range inv.unsyncedScopes() {
 		for _, i := range sc.instances() {
-			if x, _ := in.reg.Get(i.ID); sc.owns(x) {
-				in.state(i.ID).unconfirmed = false
+			if x, _ := inv.reg.Get(i.ID); sc.contains(x) {
+				inv.ensureState(i.ID).awaitingReport = false
 			}
 		}
 	}
 }
 
-// Refresh asks the sources to update their listings. tick is true for the once-per-second call.
-func (in *Inventory) Refresh(tick bool) {
-	for _, s := range in.sinks {
+// Refresh asks the sources for current instance lists. isTick is true for the once-per-second call.
+func (inv *Inventory) Refresh(isTick bool) {
+	for _, s := range inv.sinks {
 		if s.refresh != nil {
-			s.refresh(tick)
+			s.refresh(isTick)
 		}
 	}
 }
 
 // Tick updates the registry from the sources' instance lists that have changed. For unchanged lists,
 // it resubmits the instances' readiness so that it does not become stale.
-func (in *Inventory) Tick() {
-	now := in.cfg.Eval.Now() + 1
-	for _, s := range in.sinks {
-		in.markExcludedGone(s)
+func (inv *Inventory) Tick() {
+	now := inv.cfg.Eval.Now() + 1
+	for _, s := range inv.sinks {
+		inv.markExcludedGone(s)
 		for _, sc := range s.scopes {
-			if sc.synced != nil {
-				in.cfg.Ingest.AddSelfReports(sc.synced.ready)
-				in.reportAll(sc, sc.synced.unready)
+			if sc.cachedSummary != nil {
+				inv.cfg.Ingest.AddSelfReports(sc.cachedSummary.ready)
+				inv.submitAllReadiness(sc, sc.cachedSummary.unready)
 			}
 		}
 	}
-	for _, sc := range in.changedScopes() {
+	for _, sc := range inv.unsyncedScopes() {
 		if !sc.listing.Partial {
-			in.apply(sc, now)
+			inv.applyListing(sc, now)
 		}
 	}
-	for id, since := range in.withdrawn {
-		if x, known := in.reg.Get(id); !known || now-since > WithdrawTicks {
-			in.Invalidate(x)
-			delete(in.withdrawn, id)
+	for id, since := range inv.plannedStops {
+		if x, known := inv.reg.Get(id); !known || now-since > PlannedStopTicks {
+			inv.Invalidate(x)
+			delete(inv.plannedStops, id)
 		}
 	}
-	in.removeGone(now)
+	inv.removeExited(now)
 }
 
 // markExcludedGone marks all instances on revoked or retired hosts as gone.
-func (in *Inventory) markExcludedGone(s *sink) {
-	for name := range in.reg.Scopes(s.name) {
-		if !s.excluded(name) {
+func (inv *Inventory) markExcludedGone(s *sourceSink) {
+	for name := range inv.reg.Scopes(s.name) {
+		if !s.isExcludedHost(name) {
 			continue
 		}
 		delete(s.scopes, name)
-		for _, x := range in.reg.InScope(s.name, name) {
+		for _, x := range inv.reg.InScope(s.name, name) {
 			if !x.Gone {
 				x.Gone = true
-				in.put(x)
+				inv.put(x)
 			}
 		}
 	}
 }
 
-// removeGone deletes instances that are gone and no longer listed.
-func (in *Inventory) removeGone(now int64) {
-	for _, x := range in.reg.Gone() {
-		state, sc := in.state(x.ID), in.sinkOf(x).scopes[x.Scope]
+// removeExited deletes exited instances ExitedRetentionTicks after their source stops reporting them.
+func (inv *Inventory) removeExited(nowTick int64) {
+	for _, x := range inv.reg.Gone() {
+		state, sc := inv.ensureState(x.ID), inv.sinkOf(x).scopes[x.Scope]
 		same := func(i source.Instance) bool { return i.ID == x.ID }
 		switch {
 		case sc != nil && slices.ContainsFunc(sc.instances(), same):
-			state.goneAt = 0
-		case state.goneAt == 0:
-			state.goneAt = now
-		case now-state.goneAt >= LingerTicks:
-			in.reg.Remove(x.ID)
-			delete(in.instances, x.ID)
-			in.cfg.OnRemove(x)
+			state.unlistedAt = 0
+		case state.unlistedAt == 0:
+			state.unlistedAt = nowTick
+		case nowTick-state.unlistedAt >= ExitedRetentionTicks:
+			inv.reg.Remove(x.ID)
+			delete(inv.instances, x.ID)
+			inv.cfg.OnRemove(x)
 		}
 	}
 }
 
 // put adds or updates an instance in the registry and calls OnChange.
-func (in *Inventory) put(x registry.Instance) {
-	x, _ = in.reg.Put(x)
+func (inv *Inventory) put(x registry.Instance) {
+	x, _ = inv.reg.Put(x)
 	if !x.Gone {
-		in.state(x.ID).goneAt = 0
+		inv.ensureState(x.ID).unlistedAt = 0
 	}
-	in.Invalidate(x)
-	in.cfg.OnChange(x)
+	inv.Invalidate(x)
+	inv.cfg.OnChange(x)
 }
 
-// Invalidate makes the next tick reprocess the source's instance list that contains x. It must be
-// called after any change in how that list is interpreted, such as a new health contract.
-func (in *Inventory) Invalidate(x registry.Instance) {
-	if sc := in.sinkOf(x).scopes[x.Scope]; sc != nil {
-		sc.synced = nil
+// Invalidate makes the next tick reprocess inst and the instances that are reported together with it.
+// Call it when a setting that affects them changes, such as the health contract.
+func (inv *Inventory) Invalidate(inst registry.Instance) {
+	if sc := inv.sinkOf(inst).scopes[inst.Scope]; sc != nil {
+		sc.cachedSummary = nil
 	}
 }
 
-// Exited returns the instances that a source reports as exited but the registry still has running.
-func (in *Inventory) Exited() (out []registry.Instance) {
-	for _, sc := range in.changedScopes() {
+// NewlyExited returns the instances that a source reports as exited but the registry still has running.
+func (inv *Inventory) NewlyExited() (out []registry.Instance) {
+	for _, sc := range inv.unsyncedScopes() {
 		for _, i := range sc.instances() {
-			if x, _ := in.reg.Get(i.ID); i.Gone && !x.Gone && sc.owns(x) {
+			if x, _ := inv.reg.Get(i.ID); i.Gone && !x.Gone && sc.contains(x) {
 				x.Gone, x.Listening = true, false
 				out = append(out, x)
 			}
@@ -240,63 +239,65 @@ func (in *Inventory) Exited() (out []registry.Instance) {
 	return out
 }
 
-// Withdraw marks an instance as terminating for WithdrawTicks seconds, ahead of a planned stop. It
-// returns false if the instance is unknown, gone or already terminating.
-func (in *Inventory) Withdraw(service, id string) bool {
-	x, known := in.reg.Get(id)
+// PlanStop marks an instance as terminating before it is stopped. After PlannedStopTicks, the state
+// reported by its source applies again. It returns false if the instance is unknown, has exited or is
+// already terminating.
+func (inv *Inventory) PlanStop(service, id string) bool {
+	x, known := inv.reg.Get(id)
 	if !known || x.Service != service {
 		return false
 	}
-	in.withdrawn[id] = in.cfg.Eval.Now()
-	in.Invalidate(x)
-	return in.terminate(x)
+	inv.plannedStops[id] = inv.cfg.Eval.Now()
+	inv.Invalidate(x)
+	return inv.markTerminating(x)
 }
 
 // ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
 // host is unreachable.
-func (in *Inventory) ApplyRoute(route routetable.Route) {
-	for _, x := range in.reg.ByService(route.Service) {
-		in.Invalidate(x)
-		if route.Revokes(x.Slot) {
-			in.terminate(x)
+func (inv *Inventory) ApplyRoute(route routetable.Route) {
+	for _, x := range inv.reg.ByService(route.Service) {
+		inv.Invalidate(x)
+		if route.IsRevoked(x.Slot) {
+			inv.markTerminating(x)
 		}
 	}
 }
 
-// terminate marks a running instance as terminating, and reports whether that is a change.
-func (in *Inventory) terminate(x registry.Instance) bool {
+// markTerminating marks a running instance as terminating, and reports whether that is a change.
+func (inv *Inventory) markTerminating(x registry.Instance) bool {
 	if x.Gone || x.Terminating {
 		return false
 	}
 	x.Terminating = true
-	in.put(x)
+	inv.put(x)
 	return true
 }
 
-// Unconfirmed reports whether a service has stored instances not yet reported to this leader.
-func (in *Inventory) Unconfirmed(service string) bool {
-	return slices.ContainsFunc(in.reg.ByService(service), func(x registry.Instance) bool {
-		return !x.Gone && in.state(x.ID).unconfirmed
+// AwaitsReports reports whether any of a service's instances was loaded from the store and has not
+// yet been reported to this leader.
+func (inv *Inventory) AwaitsReports(service string) bool {
+	return slices.ContainsFunc(inv.reg.ByService(service), func(x registry.Instance) bool {
+		return !x.Gone && inv.ensureState(x.ID).awaitingReport
 	})
 }
 
-// OutcomesOnly reports whether request results are a service's only possible health signal, because
-// the source of its instances supports neither probes nor self-reports.
-func (in *Inventory) OutcomesOnly(service string) bool {
-	return slices.ContainsFunc(in.sinks, func(s *sink) bool {
-		return s.traits.OutcomesOnly && in.reg.AllFromSource(service, s.name)
+// OutcomesOnly reports whether outcomes are a service's only possible evidence, because its source
+// supports neither probes nor self-reports.
+func (inv *Inventory) OutcomesOnly(service string) bool {
+	return slices.ContainsFunc(inv.sinks, func(s *sourceSink) bool {
+		return s.traits.OutcomesOnly && inv.reg.AllFromSource(service, s.name)
 	})
 }
 
-// Undeployed returns the sorted revisions of each registered service that Fairlead does not deploy.
-func (in *Inventory) Undeployed() map[string][]string {
+// ExternalServices returns the sorted revisions of each service that Fairlead does not deploy.
+func (inv *Inventory) ExternalServices() map[string][]string {
 	out := map[string][]string{}
-	for _, s := range in.sinks {
+	for _, s := range inv.sinks {
 		if s.traits.Deployed {
 			continue
 		}
-		for _, name := range slices.DeleteFunc(in.reg.ServicesFrom(s.name), in.cfg.Deployments.HasService) {
-			for _, x := range in.reg.ByService(name) {
+		for _, name := range slices.DeleteFunc(inv.reg.ServicesFrom(s.name), inv.cfg.Deployments.HasService) {
+			for _, x := range inv.reg.ByService(name) {
 				if i, found := slices.BinarySearch(out[name], x.Revision); !found && x.Source == s.name {
 					out[name] = slices.Insert(out[name], i, x.Revision)
 				}

@@ -58,7 +58,7 @@ func TestSink_Removals(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := &cluster{}
-				l := sourcetest.NewLeader(t, c)
+				l := sourcetest.NewHarness(t, c)
 				for _, step := range append([]any{listing(1, "a b c")}, tc.steps...) {
 					c.send(step)
 					l.Tick(1)
@@ -73,11 +73,11 @@ func TestSink_Removals(t *testing.T) {
 func (c *cluster) send(step any) {
 	switch step := step.(type) {
 	case source.Listing:
-		c.List(step)
+		c.SetListings(step)
 	case source.Event:
 		c.Update(step)
 	case error:
-		c.Fail("east", step)
+		c.ReportError("east", step)
 	case []any:
 		for _, s := range step {
 			c.send(s)

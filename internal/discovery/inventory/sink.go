@@ -13,53 +13,55 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// sink receives the instance reports of one source and applies them to the inventory.
-type sink struct {
-	in      *Inventory
+// sourceSink implements [source.Sink]. It applies one source's instance reports to the inventory.
+type sourceSink struct {
+	inv     *Inventory
 	name    registry.Source
 	traits  source.Traits
-	refresh func(tick bool) // set before started is closed
+	refresh func(isTick bool) // asks the source for current instance lists; set before started is closed
 	started chan struct{}
-	scopes  map[string]*scope // those with a listing, by name
+	scopes  map[string]*scope // latest instance lists, by host or other group name
 }
 
 // lock locks the inventory and returns the lock, for the caller to release.
-func (s *sink) lock() sync.Locker {
-	s.in.cfg.Lock.Lock()
-	return s.in.cfg.Lock
+func (s *sourceSink) lock() sync.Locker {
+	s.inv.cfg.Lock.Lock()
+	return s.inv.cfg.Lock
 }
 
-// excluded reports whether the scope is a revoked or retired host.
-func (s *sink) excluded(scope string) bool {
-	return s.traits.Deployed && s.in.cfg.Deployments.Excluded(scope)
+// isExcludedHost reports whether name is a revoked or retired host.
+func (s *sourceSink) isExcludedHost(name string) bool {
+	return s.traits.Deployed && s.inv.cfg.Deployments.IsHostExcluded(name)
 }
 
-// Start marks the source as started. The inventory will call refresh to ask for up-to-date instance
-// lists, with tick set to true on its regular once-per-second call.
-func (s *sink) Start(refresh func(tick bool)) {
+// Start marks the source as started. The inventory will call refresh to ask for current instance
+// lists. isTick is true for the regular once-per-second call.
+func (s *sourceSink) Start(refresh func(isTick bool)) {
 	s.refresh = refresh
 	close(s.started)
 }
 
 // Wake requests that instance exits be published without waiting for the once-per-second update.
-func (s *sink) Wake() { s.in.cfg.Wake() }
+func (s *sourceSink) Wake() { s.inv.cfg.Wake() }
 
 // CountUnauthorized counts a request that was rejected because of its sender's identity.
-func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.IdentityMismatch, 1) }
+func (s *sourceSink) CountUnauthorized() {
+	s.inv.cfg.Ingest.CountDiscarded(evidence.IdentityMismatch, 1)
+}
 
-func (s *sink) Instances() (out []registry.Instance) {
+func (s *sourceSink) Instances() (out []registry.Instance) {
 	defer s.lock().Unlock()
-	for name := range s.in.reg.Scopes(s.name) {
-		out = append(out, s.in.running(scopeID{s.name, name})...)
+	for name := range s.inv.reg.Scopes(s.name) {
+		out = append(out, s.inv.runningInstances(scopeID{s.name, name})...)
 	}
 	return out
 }
 
-// List replaces the instance lists of some scopes, such as hosts. They apply within a second.
-func (s *sink) List(listings ...source.Listing) {
+// SetListings replaces the instance lists of some scopes, such as hosts. They apply within a second.
+func (s *sourceSink) SetListings(listings ...source.Listing) {
 	defer s.lock().Unlock()
 	for _, l := range listings {
-		if s.excluded(l.Scope) {
+		if s.isExcludedHost(l.Scope) {
 			delete(s.scopes, l.Scope)
 			continue
 		}
@@ -69,90 +71,92 @@ func (s *sink) List(listings ...source.Listing) {
 			s.scopes[l.Scope] = sc
 		}
 		if !sameListing(sc.listing, l) {
-			sc.synced = nil
+			sc.cachedSummary = nil
 		}
-		sc.listing, sc.events, sc.failingSince = l, nil, time.Time{}
+		sc.listing, sc.pendingUpdates, sc.failingSince = l, nil, time.Time{}
 	}
 }
 
-func (s *sink) Update(e source.Event) {
+// Update adds or changes one instance in the registry, or marks it as gone.
+func (s *sourceSink) Update(e source.Event) {
 	defer s.lock().Unlock()
 	id := scopeID{s.name, e.Scope}
 	if sc := s.scopes[e.Scope]; sc != nil {
-		sc.events, sc.synced = append(sc.events, e.Instance), nil
+		sc.pendingUpdates, sc.cachedSummary = append(sc.pendingUpdates, e.Instance), nil
 	}
-	if !s.in.accepts(id, e.Instance) {
+	if !s.inv.mayUpdate(id, e.Instance) {
 		return
 	}
-	s.in.put(s.in.entry(id, s.traits.Deployed, e.Instance))
+	s.inv.put(s.inv.toRegistryInstance(id, s.traits.Deployed, e.Instance))
 	if e.Verified {
-		s.in.cfg.Eval.ConfirmRemoval(e.Service)
+		s.inv.cfg.Eval.ConfirmRemoval(e.Service)
 	}
 }
 
-func (s *sink) Report(scope, id string, r source.Readiness) {
+func (s *sourceSink) ReportReadiness(scope, id string, r source.Readiness) {
 	defer s.lock().Unlock()
-	s.in.report(scopeID{s.name, scope}, id, r)
+	s.inv.submitReadiness(scopeID{s.name, scope}, id, r)
 }
 
-// Fail records that a scope, such as a host, cannot list its instances. They stay registered.
-func (s *sink) Fail(scope string, err error) {
-	s.in.cfg.Log.Warn("cannot list instances; keeping those already registered",
+// ReportError records that a scope, such as a host, cannot list its instances. They stay registered.
+func (s *sourceSink) ReportError(scope string, err error) {
+	s.inv.cfg.Log.Warn("cannot list instances; keeping those already registered",
 		"source", s.name, "scope", scope, "error", err)
 	defer s.lock().Unlock()
 	for name, sc := range s.scopes {
 		if (scope == source.AllScopes || scope == name) && sc.failingSince.IsZero() {
-			sc.failingSince, sc.synced = time.Now(), nil
+			sc.failingSince, sc.cachedSummary = time.Now(), nil
 			sc.listing.Watching, sc.listing.ReadinessCurrent = false, false
 		}
 	}
 }
 
 // Forget discards the instance list of a scope, such as a host. Its instances stay registered.
-func (s *sink) Forget(scope string) {
+func (s *sourceSink) Forget(scope string) {
 	defer s.lock().Unlock()
 	delete(s.scopes, scope)
 }
 
 // PortEvidence reports whether probers or clients recently reached an instance, or were refused.
-func (s *sink) PortEvidence(id string) (reached, refused bool) {
+func (s *sourceSink) PortEvidence(id string) (reached, refused bool) {
 	defer s.lock().Unlock()
-	handle, _ := s.in.reg.Handle(id)
-	return s.in.cfg.Eval.PortEvidence(handle)
+	handle, _ := s.inv.reg.Handle(id)
+	return s.inv.cfg.Eval.PortEvidence(handle)
 }
 
-func (s *sink) Create(ctx context.Context, x registry.Instance) error {
+// Create adds an instance to the registry and waits until it is stored.
+func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 	x.Source = s.name
 	lock := s.lock()
-	if err := s.conflict(x.Address); err != nil {
+	if err := s.checkAddressLocked(x.Address); err != nil {
 		lock.Unlock()
 		return err
 	}
-	x, _ = s.in.reg.Put(x) // assigns the handle
-	s.in.state(x.ID).renewedAt = s.in.cfg.Eval.Now()
+	x, _ = s.inv.reg.Put(x) // assigns the handle
+	s.inv.ensureState(x.ID).renewedAt = s.inv.cfg.Eval.Now()
 	lock.Unlock()
-	err := s.in.cfg.Persist(ctx, x)
+	err := s.inv.cfg.Persist(ctx, x)
 	defer s.lock().Unlock()
 	if err != nil {
-		s.in.reg.Remove(x.ID)
-		delete(s.in.instances, x.ID)
+		s.inv.reg.Remove(x.ID)
+		delete(s.inv.instances, x.ID)
 		if errors.Is(err, ownership.ErrTaken) {
 			return err
 		}
 		return errcode.New(errcode.Unavailable, "register again", "cannot store the registration: %w", err)
 	}
-	s.in.put(x)
+	s.inv.put(x)
 	return nil
 }
 
 // Conflict returns an error if an instance of another source has the address.
-func (s *sink) Conflict(address string) error {
+func (s *sourceSink) Conflict(address string) error {
 	defer s.lock().Unlock()
-	return s.conflict(address)
+	return s.checkAddressLocked(address)
 }
 
-func (s *sink) conflict(address string) error {
-	for x := range s.in.reg.All() {
+func (s *sourceSink) checkAddressLocked(address string) error {
+	for x := range s.inv.reg.All() {
 		if x.Address == address && !x.Gone && x.Source != s.name {
 			return errcode.New(errcode.Invalid, "use another address",
 				"address %s (instance %s of %s) is already registered as a %s endpoint", address, x.ID, x.Service, x.Source)

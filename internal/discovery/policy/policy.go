@@ -29,7 +29,7 @@ type Policy struct {
 	Labels   map[string]string `json:"labels,omitempty"`
 	Protocol view.Protocol     `json:"protocol"`
 	Zones    ZonePolicy        `json:"zonePolicy"`
-	Guard    Guard             `json:"guard"`
+	Guard    FractionGuard     `json:"guard"` // protects against ejecting too many instances
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
 	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns. An empty list
@@ -37,9 +37,9 @@ type Policy struct {
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
 }
 
-// Guard configures what happens (Mode) when too few of a service's instances are healthy.
-type Guard struct {
-	Fraction float64            `json:"fraction"` // minimum healthy fraction, per zone and class of requests
+// FractionGuard configures what happens when too few of a service's instances are healthy.
+type FractionGuard struct {
+	Fraction float64            `json:"fraction"` // minimum healthy fraction, per zone and request group
 	Mode     assemble.GuardMode `json:"mode"`
 }
 
@@ -52,7 +52,7 @@ type Ramp struct {
 
 // DefaultPolicy returns the policy for services that declare none. It allows all callers.
 func DefaultPolicy() Policy {
-	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: Guard{Fraction: 0.5, Mode: assemble.ServeAll}}
+	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: FractionGuard{Fraction: 0.5, Mode: assemble.ServeAll}}
 }
 
 // Attributes returns the parts of the policy that are published in the service's view.
@@ -64,20 +64,20 @@ func (p Policy) Attributes() view.Attributes {
 }
 
 // Policy converts g to its internal form, with the minimum healthy fraction in thousandths.
-func (g Guard) Policy() assemble.GuardPolicy {
+func (g FractionGuard) Policy() assemble.GuardPolicy {
 	return assemble.GuardPolicy{Fraction: int(math.Round(g.Fraction * 1000)), Mode: g.Mode}
 }
 
 // Limits on policy fields.
 const (
-	minFraction = 0.1
-	// A minimum healthy fraction outside this range needs force: it would apply almost never or always.
-	lowFraction, highFraction      = 0.2, 0.9
-	minRampSeconds, maxRampSeconds = 60, 3600
-	maxRampSteps                   = 20
-	maxFirstStep                   = 0.5 // the first step is also the weight at which an ejected instance is retried
-	maxAllowedCallers              = 500
-	maxOwnerBytes                  = 200
+	minFraction = 0.1 // lowest valid guard.fraction
+	// A guard.fraction outside this range is valid, but Policy.Risks warns about it.
+	minSafeFraction, maxSafeFraction = 0.2, 0.9
+	minRampSeconds, maxRampSeconds   = 60, 3600
+	maxRampSteps                     = 20
+	maxFirstRampStep                 = 0.5 // the first step is also the weight at which an ejected instance is retried
+	maxAllowedCallers                = 500
+	maxOwnerBytes                    = 200
 )
 
 // CallerRoles returns the roles that are valid in AllowedCallers.
@@ -85,21 +85,21 @@ func CallerRoles() []string { return []string{"service", "caller", "gateway", "a
 
 // Validate returns an error that lists every invalid field.
 func (p Policy) Validate() error {
-	var all []error
+	var errs []error
 	rejectIf := func(bad bool, format string, a ...any) {
 		if bad {
-			all = append(all, fmt.Errorf(format, a...))
+			errs = append(errs, fmt.Errorf(format, a...))
 		}
 	}
 	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	all = append(all, checkLabels(p.Labels)...)
+	errs = append(errs, checkLabels(p.Labels)...)
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
-	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.Honor}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
+	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.HonorVerdicts}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
 	f := p.Guard.Fraction
 	rejectIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances", f, minFraction)
-	all = append(all, p.Ramp.check()...)
+	errs = append(errs, p.Ramp.validate()...)
 	rejectIf(len(p.AllowedCallers) > maxAllowedCallers, "allowedCallers has %d entries: use at most %d; ROLE/* allows a whole role", len(p.AllowedCallers), maxAllowedCallers)
 	for i, c := range p.AllowedCallers {
 		role, name, ok := strings.Cut(c, "/")
@@ -109,7 +109,7 @@ func (p Policy) Validate() error {
 		rejectIf(!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s", c, strings.Join(CallerRoles(), ", "))
 		rejectIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
 func validCallerName(name string) bool {
@@ -118,40 +118,40 @@ func validCallerName(name string) bool {
 	})
 }
 
-func (r *Ramp) check() (all []error) {
+func (r *Ramp) validate() (errs []error) {
 	if r == nil {
 		return nil
 	}
 	rejectIf := func(bad bool, format string, a ...any) {
 		if bad {
-			all = append(all, fmt.Errorf(format, a...))
+			errs = append(errs, fmt.Errorf(format, a...))
 		}
 	}
 	rejectIf(r.Seconds != 0 && (r.Seconds < minRampSeconds || r.Seconds > maxRampSeconds), "ramp.seconds is %d: use 0 to disable slow start, or %d to %d", r.Seconds, minRampSeconds, maxRampSeconds)
 	n := len(r.Steps)
 	if n == 0 {
-		return all
+		return errs
 	}
 	rejectIf(n < 2 || n > maxRampSteps, "ramp.steps has %d steps: use 2 to %d", n, maxRampSteps)
-	rejectIf(!(r.Steps[0] >= 0.01 && r.Steps[0] <= maxFirstStep), "ramp.steps starts with %v: use 0.01 to %v, because ejected instances are retried at this weight", r.Steps[0], maxFirstStep)
+	rejectIf(!(r.Steps[0] >= 0.01 && r.Steps[0] <= maxFirstRampStep), "ramp.steps starts with %v: use 0.01 to %v, because ejected instances are retried at this weight", r.Steps[0], maxFirstRampStep)
 	rejectIf(r.Steps[n-1] != 1, "ramp.steps ends with %v: the last step must be 1 (full weight)", r.Steps[n-1])
 	for i := 1; i < n; i++ {
 		rejectIf(!(r.Steps[i] > r.Steps[i-1]), "ramp.steps has %v after %v: steps must increase", r.Steps[i], r.Steps[i-1])
 	}
-	return all
+	return errs
 }
 
-// Risks describes the settings that are valid but unsafe, which an operator must confirm with force.
-func (p Policy) Risks() (all []string) {
+// Risks describes the settings that are valid but unsafe. Applying them needs operator confirmation.
+func (p Policy) Risks() (risks []string) {
 	switch f := p.Guard.Fraction; {
-	case p.Guard.Mode == assemble.Honor:
-		all = append(all, "guard.mode honor lets one faulty health check eject every instance; mode hold asks an operator instead")
-	case f < lowFraction:
-		all = append(all, fmt.Sprintf("guard.fraction %v is below %v: almost all instances can be ejected before the guard trips", f, lowFraction))
-	case f > highFraction:
-		all = append(all, fmt.Sprintf("guard.fraction %v is above %v: a single unhealthy instance can trip the guard and keep receiving traffic", f, highFraction))
+	case p.Guard.Mode == assemble.HonorVerdicts:
+		risks = append(risks, "guard.mode honor lets one faulty health check eject every instance; mode hold asks an operator instead")
+	case f < minSafeFraction:
+		risks = append(risks, fmt.Sprintf("guard.fraction %v is below %v: a faulty health check can eject almost all instances before ejections are stopped", f, minSafeFraction))
+	case f > maxSafeFraction:
+		risks = append(risks, fmt.Sprintf("guard.fraction %v is above %v: a single unhealthy instance can put the service below this healthy minimum, and then keep receiving traffic", f, maxSafeFraction))
 	}
-	return all
+	return risks
 }
 
 const (

@@ -49,12 +49,12 @@ func TestValidate_RejectsInvalidPolicy(t *testing.T) {
 
 func TestRisks_DescribeUnsafeGuards(t *testing.T) {
 	for _, x := range []struct {
-		guard Guard
+		guard FractionGuard
 		want  string
 	}{
-		{Guard{0.5, assemble.Honor}, "eject every instance"},
-		{Guard{0.1, assemble.ServeAll}, "is below 0.2"},
-		{Guard{0.95, assemble.HoldForOperator}, "is above 0.9"},
+		{FractionGuard{0.5, assemble.HonorVerdicts}, "eject every instance"},
+		{FractionGuard{0.1, assemble.ServeAll}, "is below 0.2"},
+		{FractionGuard{0.95, assemble.HoldForOperator}, "is above 0.9"},
 	} {
 		p := DefaultPolicy()
 		p.Guard = x.guard

@@ -24,12 +24,12 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 			}
 		}
 		rebuilt := New(0)
-		for _, x := range r.instances {
+		for _, x := range r.byID {
 			rebuilt.Put(*x)
 		}
 		query := func(r *Registry) []any {
 			return []any{
-				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.services)), r.ServicesFrom(Lease),
+				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.byService)), r.ServicesFrom(Lease),
 				r.ByService("a"), r.InScope(Host, "a"), r.AllFromSource("a", Lease),
 			}
 		}

@@ -1,11 +1,12 @@
 // Package registry indexes the instances that sources report, independently of their health. It has
 // no clock, I/O or goroutines.
 //
-// An instance ID identifies one process and is never reused. No single listing can empty a service:
-// an unreachable source changes nothing, and unexplained mass removals wait for confirmation.
+// An instance ID identifies one process and is never reused. Instances stay registered while their
+// source is unreachable. If many vanish unexpectedly, their removal waits for confirmation.
 package registry
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"slices"
@@ -32,7 +33,7 @@ type Instance struct {
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
-	// Scope is the part of its source that reports it, such as a host or a registering identity.
+	// Scope groups the instances of a source: by host, by lease owner or by static service.
 	Scope string `json:"scope,omitempty"`
 	// Expired means that its lease was not renewed in time.
 	Expired bool `json:"expired,omitempty"`
@@ -44,34 +45,33 @@ type Instance struct {
 	EverReady bool `json:"everReady,omitempty"`
 	// Gone is true if the process has exited or its removal is confirmed.
 	Gone bool `json:"gone,omitempty"`
-	// Missing counts the listings that omitted the instance while its removal awaits confirmation.
-	Missing int `json:"missing,omitempty"`
+	// MissedListings counts the consecutive instance lists from its source that omitted the instance.
+	MissedListings int `json:"missing,omitempty"`
 }
 
-// Registry holds all instances. It is indexed so that the cost of a query depends on the size of
-// its result.
+// Registry holds all instances, indexed so that a query's cost depends on the size of its result.
 type Registry struct {
-	instances map[string]*Instance // by ID
-	handles   map[uint32]*Instance
-	gone      map[string]*Instance // instances with Gone set, by ID
-	services  index
-	scopes    map[Source]index // by source, then by scope
-	sources   map[Source]index // by source, then by service
-	next      uint32
+	byID       map[string]*Instance
+	byHandle   map[uint32]*Instance // by numeric ID
+	gone       map[string]*Instance // instances with Gone set, by ID
+	byService  index
+	byScope    map[Source]index // by source, then by Instance.Scope (such as a host name)
+	bySource   map[Source]index // by source, then by service
+	nextHandle uint32           // numeric ID for the next new instance
 }
 
-// New returns an empty Registry that assigns numeric instance IDs starting at last+1.
-func New(last uint32) *Registry {
+// New returns an empty Registry that assigns numeric instance IDs starting at lastHandle+1.
+func New(lastHandle uint32) *Registry {
 	return &Registry{
-		instances: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
-		services: index{}, scopes: map[Source]index{}, sources: map[Source]index{},
-		next: last + 1,
+		byID: map[string]*Instance{}, byHandle: map[uint32]*Instance{}, gone: map[string]*Instance{},
+		byService: index{}, byScope: map[Source]index{}, bySource: map[Source]index{},
+		nextHandle: lastHandle + 1,
 	}
 }
 
 // Handle returns an instance's numeric ID (0 if unknown) and service. It is cheaper than Get.
 func (r *Registry) Handle(id string) (handle uint32, service string) {
-	if x := r.instances[id]; x != nil {
+	if x := r.byID[id]; x != nil {
 		return x.Handle, x.Service
 	}
 	return 0, ""
@@ -79,7 +79,7 @@ func (r *Registry) Handle(id string) (handle uint32, service string) {
 
 // Get returns the instance with the given ID.
 func (r *Registry) Get(id string) (Instance, bool) {
-	if x := r.instances[id]; x != nil {
+	if x := r.byID[id]; x != nil {
 		return *x, true
 	}
 	return Instance{}, false
@@ -87,50 +87,50 @@ func (r *Registry) Get(id string) (Instance, bool) {
 
 // ByHandle returns the instance with the given numeric ID (handle).
 func (r *Registry) ByHandle(h uint32) (Instance, bool) {
-	if x := r.handles[h]; x != nil {
+	if x := r.byHandle[h]; x != nil {
 		return *x, true
 	}
 	return Instance{}, false
 }
 
 // ByService returns a service's instances, sorted by ID.
-func (r *Registry) ByService(service string) []Instance { return sortedCopy(r.services[service]) }
+func (r *Registry) ByService(service string) []Instance { return sortedCopy(r.byService[service]) }
 
-// InScope returns the instances reported by one part of a source, such as one host, sorted by ID.
+// InScope returns a source's instances with the given Scope, such as a host name, sorted by ID.
 func (r *Registry) InScope(source Source, scope string) []Instance {
-	return sortedCopy(r.scopes[source][scope])
+	return sortedCopy(r.byScope[source][scope])
 }
 
 // All iterates over the instances, which must not be modified.
-func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.instances) }
+func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.byID) }
 
 // Gone returns the instances that have exited but are not removed yet, sorted by ID.
 func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 
-// Scopes iterates over the parts of a source, such as individual hosts, that have instances.
-func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.scopes[source]) }
+// Scopes iterates over the distinct Scope values, such as host names, of a source's instances.
+func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.byScope[source]) }
 
 // AllFromSource reports whether a service has instances and all of them come from the source.
 func (r *Registry) AllFromSource(service string, source Source) bool {
-	n := len(r.sources[source][service])
-	return n > 0 && n == len(r.services[service])
+	n := len(r.bySource[source][service])
+	return n > 0 && n == len(r.byService[service])
 }
 
 // ServicesFrom returns the names of the services with an instance from the source, sorted.
 func (r *Registry) ServicesFrom(source Source) []string {
-	return slices.Sorted(maps.Keys(r.sources[source]))
+	return slices.Sorted(maps.Keys(r.bySource[source]))
 }
 
-// Next returns the numeric ID (handle) that the next new instance will get.
-func (r *Registry) Next() uint32 { return r.next }
+// NextHandle returns the numeric ID (handle) that the next new instance will get.
+func (r *Registry) NextHandle() uint32 { return r.nextHandle }
 
 // Len returns the number of instances.
-func (r *Registry) Len() int { return len(r.instances) }
+func (r *Registry) Len() int { return len(r.byID) }
 
-// Put adds or replaces an instance, and returns the stored value and whether it changed. An existing
-// instance keeps its numeric ID (Handle) and EverReady. A new one gets a Handle if it has none.
-func (r *Registry) Put(x Instance) (Instance, bool) {
-	old := r.instances[x.ID]
+// Put adds or replaces an instance. A new instance gets a numeric ID if it has none. An existing
+// instance keeps its numeric ID and its EverReady flag.
+func (r *Registry) Put(x Instance) (stored Instance, changed bool) {
+	old := r.byID[x.ID]
 	switch {
 	case old != nil:
 		x.Handle, x.EverReady = old.Handle, x.EverReady || old.EverReady
@@ -139,22 +139,22 @@ func (r *Registry) Put(x Instance) (Instance, bool) {
 		}
 		r.Remove(x.ID)
 	case x.Handle == 0:
-		x.Handle, r.next = r.next, r.next+1
+		x.Handle, r.nextHandle = r.nextHandle, r.nextHandle+1
 	default:
-		r.next = max(r.next, x.Handle+1)
+		r.nextHandle = max(r.nextHandle, x.Handle+1)
 	}
 	r.insert(x)
 	return x, true
 }
 
 func (r *Registry) insert(x Instance) {
-	r.instances[x.ID], r.handles[x.Handle] = &x, &x
-	r.services.add(x.Service, &x)
-	if r.sources[x.Source] == nil {
-		r.sources[x.Source], r.scopes[x.Source] = index{}, index{}
+	r.byID[x.ID], r.byHandle[x.Handle] = &x, &x
+	r.byService.add(x.Service, &x)
+	if r.bySource[x.Source] == nil {
+		r.bySource[x.Source], r.byScope[x.Source] = index{}, index{}
 	}
-	r.sources[x.Source].add(x.Service, &x)
-	r.scopes[x.Source].add(x.Scope, &x)
+	r.bySource[x.Source].add(x.Service, &x)
+	r.byScope[x.Source].add(x.Scope, &x)
 	if x.Gone {
 		r.gone[x.ID] = &x
 	}
@@ -162,14 +162,43 @@ func (r *Registry) insert(x Instance) {
 
 // Remove deletes an instance. Its numeric ID is not reused.
 func (r *Registry) Remove(id string) {
-	x := r.instances[id]
+	x := r.byID[id]
 	if x == nil {
 		return
 	}
-	delete(r.instances, id)
-	delete(r.handles, x.Handle)
+	delete(r.byID, id)
+	delete(r.byHandle, x.Handle)
 	delete(r.gone, id)
-	r.services.remove(x.Service, id)
-	r.sources[x.Source].remove(x.Service, id)
-	r.scopes[x.Source].remove(x.Scope, id)
+	r.byService.remove(x.Service, id)
+	r.bySource[x.Source].remove(x.Service, id)
+	r.byScope[x.Source].remove(x.Scope, id)
 }
+
+// index groups instances by a key, and then by ID. It holds no empty groups.
+type index map[string]map[string]*Instance
+
+func (ix index) add(key string, x *Instance) {
+	if ix[key] == nil {
+		ix[key] = map[string]*Instance{}
+	}
+	ix[key][x.ID] = x
+}
+
+func (ix index) remove(key, id string) {
+	delete(ix[key], id)
+	if len(ix[key]) == 0 {
+		delete(ix, key)
+	}
+}
+
+// sortedCopy returns copies of the instances, sorted by ID.
+func sortedCopy(group map[string]*Instance) []Instance {
+	out := make([]Instance, 0, len(group))
+	for _, x := range group {
+		out = append(out, *x)
+	}
+	slices.SortFunc(out, compareID)
+	return out
+}
+
+func compareID(a, b Instance) int { return cmp.Compare(a.ID, b.ID) }

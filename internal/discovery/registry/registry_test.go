@@ -24,7 +24,7 @@ func TestSync_OneListingCannotEmptyService(t *testing.T) {
 	}
 	out = r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
 	for _, x := range r.ByService("s") {
-		if x.Gone || x.Missing != 0 {
+		if x.Gone || x.MissedListings != 0 {
 			t.Fatalf("complete listing did not restore %+v", x)
 		}
 	}
@@ -113,7 +113,7 @@ func TestPut_NeverReusesHandles(t *testing.T) {
 		seen[x.Handle] = true
 		r.Remove(x.ID)
 	}
-	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.services) != 0 {
+	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.byService) != 0 {
 		t.Error("registry is not empty after removing all instances")
 	}
 }

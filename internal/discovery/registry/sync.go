@@ -4,11 +4,11 @@ import (
 	"slices"
 )
 
-// Listing holds all instances in one scope of a source, such as the processes on a host.
+// Listing is the complete list of instances that a source reports for one Scope, such as a host.
 type Listing struct {
 	Source Source
 	Scope  string
-	// Repeated marks a listing that was already applied, and so cannot confirm a removal.
+	// Repeated is true if this listing was applied before. It then cannot confirm a removal.
 	Repeated  bool
 	Instances []Instance
 }
@@ -20,37 +20,36 @@ type SyncResult struct {
 	Unconfirmed []Instance // omitted, but retained until another listing confirms it
 }
 
-// maxUnexplainedShare is the share of a service's instances, in thousandths, that may vanish from a
-// source's list for no known reason and be removed without a second list to confirm it. It matches
-// the default minimum healthy fraction.
-const maxUnexplainedShare = 500
+// massRemovalPermille is the share of a service's instances, in thousandths, above which an
+// unexpected disappearance needs confirmation. It matches the fraction guard's default.
+const massRemovalPermille = 500
 
-// listingsToConfirm is how many of a source's lists must omit an instance to confirm it is gone.
+// listingsToConfirm is how many instance lists must omit an instance to confirm that it is gone.
 const listingsToConfirm = 2
 
-// Sync updates the registry to match a source's list of instances. explained reports whether an
-// omitted instance is known to have exited or been asked to stop. If other omissions exceed
-// maxUnexplainedShare of a service's instances in the scope (even one), a second list must agree.
-func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
+// Sync registers the instances in a listing, such as one host's, and marks omitted ones as gone. If
+// most of a service's instances there vanish unexpectedly, a second listing must confirm it.
+// exitExpected reports whether an instance is known to have exited or been asked to stop.
+func (r *Registry) Sync(listing Listing, exitExpected func(Instance) bool) SyncResult {
 	var out SyncResult
-	listed := make(map[string]bool, len(l.Instances))
-	for _, x := range l.Instances {
-		x.Source, x.Scope, listed[x.ID] = l.Source, l.Scope, true
+	listed := make(map[string]bool, len(listing.Instances))
+	for _, x := range listing.Instances {
+		x.Source, x.Scope, listed[x.ID] = listing.Source, listing.Scope, true
 		if row, changed := r.Put(x); changed {
 			out.Changed = append(out.Changed, row)
 		}
 	}
-	for _, group := range r.covered(l) {
+	for _, group := range r.runningByService(listing) {
 		var missing []Instance
 		for _, x := range group {
 			if !listed[x.ID] {
 				missing = append(missing, *x)
 			}
 		}
-		unexplained := slices.DeleteFunc(slices.Clone(missing), explained)
-		hold := len(unexplained)*1000 > maxUnexplainedShare*len(group)
+		unexplained := slices.DeleteFunc(slices.Clone(missing), exitExpected)
+		needsConfirmation := len(unexplained)*1000 > massRemovalPermille*len(group)
 		for _, x := range missing {
-			r.markMissing(x, hold && !explained(x), l.Repeated, &out)
+			r.recordOmission(x, needsConfirmation && !exitExpected(x), listing.Repeated, &out)
 		}
 	}
 	slices.SortFunc(out.Gone, compareID)
@@ -58,10 +57,10 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
 	return out
 }
 
-// covered returns, by service, the running instances registered by l's sender, such as a host.
-func (r *Registry) covered(l Listing) map[string][]*Instance {
+// runningByService returns the running instances that have the same Source and Scope as listing.
+func (r *Registry) runningByService(listing Listing) map[string][]*Instance {
 	out := map[string][]*Instance{}
-	for _, x := range r.scopes[l.Source][l.Scope] {
+	for _, x := range r.byScope[listing.Source][listing.Scope] {
 		if !x.Gone {
 			out[x.Service] = append(out[x.Service], x)
 		}
@@ -69,20 +68,20 @@ func (r *Registry) covered(l Listing) map[string][]*Instance {
 	return out
 }
 
-// markMissing handles an instance that its source no longer lists, and adds the result to out. The
-// instance is marked gone at once or, if hold is set, when listingsToConfirm lists have omitted it.
-// repeated means that this list was seen before, so it does not count again.
-func (r *Registry) markMissing(x Instance, hold, repeated bool, out *SyncResult) {
-	if hold && repeated && x.Missing > 0 {
+// recordOmission marks an instance as gone because its source no longer lists it, and adds it to
+// result. With needsConfirmation, the first omission is only counted. A repeated listing is not a
+// second omission.
+func (r *Registry) recordOmission(x Instance, needsConfirmation, repeatedListing bool, result *SyncResult) {
+	if needsConfirmation && repeatedListing && x.MissedListings > 0 {
 		return
 	}
-	x.Missing++
-	if hold && x.Missing < listingsToConfirm {
+	x.MissedListings++
+	if needsConfirmation && x.MissedListings < listingsToConfirm {
 		r.Put(x)
-		out.Unconfirmed = append(out.Unconfirmed, x)
+		result.Unconfirmed = append(result.Unconfirmed, x)
 		return
 	}
-	x.Gone, x.Missing = true, 0
+	x.Gone, x.MissedListings = true, 0
 	r.Put(x)
-	out.Gone = append(out.Gone, x)
+	result.Gone = append(result.Gone, x)
 }

@@ -37,9 +37,9 @@ type Store struct {
 	Bucket  bucket.Bucket // holds archived changes
 }
 
-// Request identifies the service to change and the author of the change.
-type Request struct {
-	Service, By string
+// ChangeRequest identifies the service to change and the author of the change.
+type ChangeRequest struct {
+	Service, Author string
 	// Precondition is checked in the commit, so that a deleted service gets no new settings.
 	Precondition store.Check
 }
@@ -47,7 +47,7 @@ type Request struct {
 // Contract returns a service's health contract, or the default if none is declared.
 func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contract, declared bool, err error) {
 	if c, _, declared, err = records.Get[eligibility.Contract](ctx, s.Records, engine.KindContract, name); !declared {
-		c = eligibility.Default()
+		c = eligibility.DefaultContract()
 	}
 	return c, declared, err
 }
@@ -60,9 +60,9 @@ func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, decla
 	return p, declared, err
 }
 
-// SetContract validates, stores and returns a health contract. hasProfile means that the user chose
-// the health signals in c.Profile. If not, a service of static endpoints uses only request results.
-func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
+// SetContract validates, stores and returns a health contract. hasProfile is true if the user set
+// c.Profile explicitly. Otherwise, a service with static endpoints gets an outcomes-only profile.
+func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
 		return c, err
@@ -77,11 +77,11 @@ func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contra
 	if err := cmp.Or(err, c.Validate()); err != nil {
 		return c, errcode.New(errcode.Invalid, ContractHint, "invalid health contract: %w", err)
 	}
-	return c, replace(ctx, s.Records, r, engine.KindContract, "contract", eligibility.Default(), c)
+	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, "contract", eligibility.DefaultContract(), c)
 }
 
 // SetPolicy validates and stores a policy. A dangerous policy requires force.
-func (s *Store) SetPolicy(ctx context.Context, r Request, p policy.Policy, force bool) error {
+func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy, force bool) error {
 	if err := p.Validate(); err != nil {
 		return errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
 	}
@@ -89,45 +89,44 @@ func (s *Store) SetPolicy(ctx context.Context, r Request, p policy.Policy, force
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
-	return replace(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
+	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
 }
 
-// replace stores next as a service's setting of the given kind, even over a corrupt one. The same
-// commit adds an audit record, of type label, that compares next with the old value or defaults.
-func replace[T any](ctx context.Context, st store.Store, r Request, kind, label string, defaults, next T) error {
-	old, version, declared, err := records.Get[T](ctx, st, kind, r.Service)
+// putWithAudit stores a service's health contract or policy, together with an audit record of the
+// changed fields. If no valid value was stored before, newValue is compared with defaults.
+func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults, newValue T) error {
+	oldValue, version, declared, err := records.Get[T](ctx, st, storeKind, r.Service)
 	corrupt := errcode.CodeOf(err) == errcode.NeedsOperator
 	if err != nil && !corrupt {
 		return err
 	}
 	if !declared {
-		old = defaults
+		oldValue = defaults
 	}
-	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.By, Kind: label}
-	if change.Changes, err = fieldChanges(old, next); err != nil {
+	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: auditKind}
+	if change.Changes, err = fieldChanges(oldValue, newValue); err != nil {
 		return err
 	}
-	if kind == engine.KindContract {
-		if change.Before, err = json.Marshal(old); err != nil {
+	if storeKind == engine.KindContract {
+		if change.OldContract, err = json.Marshal(oldValue); err != nil {
 			return fmt.Errorf("cannot encode a contract: %w", err)
 		}
 	}
-	tx := records.Tx{Apply: store.Apply{Checks: []store.Check{r.Precondition}}}
-	tx.Put(kind, r.Service, version, next)
+	tx := records.Tx{Transaction: store.Transaction{Checks: []store.Check{r.Precondition}}}
+	tx.Put(storeKind, r.Service, version, newValue)
 	tx.Writes[0].Unconditional = corrupt
 	tx.Put(history.KindPolicyChange, r.Service+"."+ulid.Make().String(), 0, change)
 	return tx.Commit(ctx, st)
 }
 
-// Changes returns the latest contract and policy changes from the store and the archive, oldest
-// first.
+// Changes returns a service's last limit contract and policy changes, oldest first.
 func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.PolicyChange, error) {
 	all, err := records.List[history.PolicyChange](ctx, s.Records, history.KindPolicyChange, name+".")
 	if err != nil {
 		return nil, err
 	}
 	if len(all) == 0 || len(all) >= history.MaxStoredPolicyChanges { // otherwise none were archived
-		// Unreadable parts are reported by the query for transitions, which reads the same parts.
+		// The query for health transitions reads the same archive files and reports unreadable ones.
 		_ = history.NewArchive(s.Bucket).Read(ctx, name, func(docs []history.ArchivedDocument) bool {
 			for _, d := range docs {
 				var p history.PolicyChange
@@ -142,7 +141,7 @@ func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.
 	return all[max(0, len(all)-limit):], nil
 }
 
-func fieldChanges(old, next any) ([]history.FieldChange, error) {
+func fieldChanges(oldValue, newValue any) ([]history.FieldChange, error) {
 	fields := func(c any) (out map[string]json.RawMessage, err error) {
 		raw, err := json.Marshal(c)
 		if err == nil {
@@ -150,11 +149,11 @@ func fieldChanges(old, next any) ([]history.FieldChange, error) {
 		}
 		return out, err
 	}
-	before, err := fields(old)
+	before, err := fields(oldValue)
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode the old settings: %w", err)
 	}
-	after, err := fields(next)
+	after, err := fields(newValue)
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode the new settings: %w", err)
 	}

@@ -1,8 +1,8 @@
 // Package source defines how discovery learns which instances exist. Each subdirectory implements
 // [Source] for one system. To add one, pass the suite in sourcetest and list it in the daemon.
 //
-// A source divides its instances into scopes, such as one per host. A listing covers one scope and
-// cannot affect another. The cost of a change grows with the size of its scope.
+// A source reports its instances in groups called scopes, such as one per host. A listing is the full
+// list of a scope's instances. The cost of a change grows with the size of its scope.
 package source
 
 import (
@@ -25,38 +25,36 @@ type Source interface {
 
 // Traits are the fixed properties of a source. The zero value suits an external orchestrator.
 type Traits struct {
-	// Deployed means that Fairlead deploys the instances. The controller supplies their routes, plans
-	// their stops and can exclude a revoked or retired host.
+	// Deployed means that Fairlead itself starts and stops the instances, on its own hosts.
 	Deployed bool
 	// OutcomesOnly means that the instances are not probed and send no self-reports.
 	OutcomesOnly bool
-	// Renewed means that the source sends no listings. It adds each instance with Sink.Create and
-	// confirms it with Sink.Report.
-	Renewed bool
-	// MaxLag is the age at which a scope's data counts as stale. The default is 10s.
+	// LeaseBased means that instances register and renew individually, through Sink.Create and
+	// Sink.ReportReadiness. The source never sends full instance lists.
+	LeaseBased bool
+	// MaxLag is the age at which the source's data counts as stale. The default is 10s.
 	MaxLag time.Duration
 }
 
-// Sink receives one source's reports of which instances exist. A scope is a part of the source, such
-// as one host, and a listing is a scope's full list of instances. Listings are applied once per
-// second, at each tick. A Sink is safe for concurrent use.
+// Sink receives one source's reports of which instances exist. A scope is a group of instances that
+// are listed together, such as those on one host. A Sink is safe for concurrent use.
 type Sink interface {
-	// Start unblocks discovery, which waits for it. A non-nil refresh is called before listings are
-	// read: sequentially before each tick, and at any other time with tick false. It delays the caller,
-	// so a source must query remote systems from its own goroutine instead.
-	Start(refresh func(tick bool))
-	// Instances returns the source's registered instances, including those of earlier terms.
+	// Start signals that the source is ready. Discovery then calls refresh, if not nil, to ask for
+	// current listings. refresh must not wait for remote systems. isTick is true for the regular
+	// once-per-second calls, which never overlap each other.
+	Start(refresh func(isTick bool))
+	// Instances returns the source's running instances, including those from earlier leaders.
 	Instances() []registry.Instance
-	// List replaces the listings of some scopes. They take effect at the next tick.
-	List(...Listing)
+	// SetListings replaces the instance lists of some scopes, effective at the next tick.
+	SetListings(...Listing)
 	// Wake publishes the exits of listed instances without waiting for the next tick.
 	Wake()
-	// Update applies an event, and amends the listing of its scope if there is one.
+	// Update adds, changes or removes one instance.
 	Update(Event)
-	// Report submits readiness evidence once.
-	Report(scope, id string, r Readiness)
-	// Fail reports that a scope cannot be read. Its instances stay registered.
-	Fail(scope string, err error)
+	// ReportReadiness submits an instance's current readiness as evidence.
+	ReportReadiness(scope, id string, r Readiness)
+	// ReportError records that a scope cannot be read. Its instances stay registered.
+	ReportError(scope string, err error)
 	// Forget discards the listing of a scope. Its instances stay registered.
 	Forget(scope string)
 
@@ -67,8 +65,8 @@ type Sink interface {
 type Registrar interface {
 	// Conflict returns an error if the address belongs to another source.
 	Conflict(address string) error
-	// Create adds an instance and claims its service name, unless another source has the name or
-	// the address. When it returns nil, the instance is on disk.
+	// Create durably adds an instance and claims its service name. It fails if another source has the
+	// name or the address.
 	Create(ctx context.Context, x registry.Instance) error
 	// PortEvidence reports whether probers and clients recently reached the instance or were refused.
 	PortEvidence(id string) (reached, refused bool)
@@ -95,37 +93,36 @@ type Readiness struct {
 // Event adds or changes an instance, or removes it if Gone is set.
 type Event struct {
 	Instance
-	// Verified means that the source has checked that a removed instance no longer serves, so
-	// clients may drop it even if it is one of many.
+	// Verified means that the source has checked that a removed instance no longer serves. Clients then
+	// skip their protection against losing too many endpoints at once.
 	Verified bool
 }
 
-// Listing holds all instances in one part (scope) of a source, such as a host. Registered instances
-// that it omits are removed. If it omits more than half of a service's instances in the scope without
-// explanation, they are kept until a second listing confirms the removal.
+// Listing is the full list of instances in one scope, such as a host. Registered instances that it
+// omits are removed. An unexpected loss of most of a service's instances needs confirmation first.
 type Listing struct {
 	Scope string
 	// Instances must not be modified afterwards. Passing the same slice again costs nothing.
 	Instances []Instance
-	// Partial marks an incomplete listing. It is ignored, except for instances marked Gone.
+	// Partial means that the list is incomplete. Only its instances with Gone set are applied.
 	Partial bool
-	// Serial differs for each independent read. Repeating a listing does not confirm a removal.
+	// Serial changes whenever the source reads the list afresh. A fresh read confirms removals.
 	Serial uint64
-	// Watching means that the source would learn of any change, so a listing that is unchanged for
-	// ConfirmTicks confirms itself.
+	// Watching means that the source is notified of every change. Removals are then also confirmed by
+	// waiting ConfirmTicks.
 	Watching bool
-	// Explains reports whether the source knows why an instance is omitted. It may be nil, and
+	// ExitExpected reports whether an omitted instance is known to have stopped. It may be nil, and
 	// must not block.
-	Explains func(registry.Instance) bool
+	ExitExpected func(registry.Instance) bool
 	// ReadinessCurrent means that the instances' Readiness counts as fresh evidence every second.
 	ReadinessCurrent bool
 	// Age is the time since the source last had contact with the scope.
 	Age time.Duration
 }
 
-// ConfirmTicks is how many seconds a continuously watched instance list (Listing.Watching) must stay
-// unchanged to confirm that the instances it omits are gone.
+// ConfirmTicks is how many seconds a watched instance list must stay unchanged before the instances
+// missing from it count as gone. See Listing.Watching.
 const ConfirmTicks = 10
 
-// AllScopes tells Sink.Fail that the whole source is unreadable, not just one part such as a host.
+// AllScopes is passed to Sink.ReportError when none of a source's instances can be listed.
 const AllScopes = ""

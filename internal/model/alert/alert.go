@@ -29,12 +29,12 @@ var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
 // New builds an alert from a message template. Each distinct {key} takes the next value, which is
 // also stored in Details under that key.
 func New(reason Reason, template string, values ...any) Alert {
-	return Alert{Reason: reason}.And(template, values...)
+	return Alert{Reason: reason}.Append(template, values...)
 }
 
-// And returns a copy of a with the template appended to its message. A {key} that is already in
-// Details reuses that value, and each new {key} takes the next of values.
-func (a Alert) And(template string, values ...any) Alert {
+// Append returns a copy of the alert with template added to its message. Each new {key} in template
+// takes the next value. A {key} that is already in Details keeps its value.
+func (a Alert) Append(template string, values ...any) Alert {
 	details := map[string]string{}
 	maps.Copy(details, a.Details)
 	a.Details = details
@@ -48,12 +48,12 @@ func (a Alert) And(template string, values ...any) Alert {
 	return a
 }
 
-// AndIf is like And, but returns a unchanged if ok is false.
-func (a Alert) AndIf(ok bool, template string, values ...any) Alert {
-	if !ok {
+// AppendIf returns the alert with the expanded template added to its message if condition is true.
+func (a Alert) AppendIf(condition bool, template string, values ...any) Alert {
+	if !condition {
 		return a
 	}
-	return a.And(template, values...)
+	return a.Append(template, values...)
 }
 
 func formatDetailValue(value any) string {

@@ -1,8 +1,8 @@
-// Package canonical builds the bytes that digests are computed from: the protobuf encoding of a
-// value, with fields in ascending order, zero values omitted and maps sorted by key.
+// Package canonical encodes values deterministically, for computing digests. The encoding is
+// protobuf, with fields in ascending order, zero values omitted and maps sorted by key.
 //
-// A new field takes the highest number in its message. A program that does not recognize it then
-// arrives at the same bytes by appending the field as received. See docs/adr/0039.
+// A new field must take the highest number in its message. Older programs then compute the same
+// digest by appending unknown fields as received. See docs/adr/0039.
 package canonical
 
 import (

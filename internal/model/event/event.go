@@ -23,8 +23,8 @@ type Event struct {
 // KindEvent is the store kind of events. Names have the form SERVICE.ULID.
 const KindEvent = "event"
 
-// With returns e with the reason, details and message of a.
-func (e Event) With(a alert.Alert) Event {
+// WithAlert returns a copy of the event with the alert's reason, details and message.
+func (e Event) WithAlert(a alert.Alert) Event {
 	e.Reason, e.Details, e.Text = a.Reason, a.Details, a.Message
 	return e
 }

@@ -11,101 +11,99 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Errors with which a client rejects an update. An epoch is one leader's term. An incarnation is one
-// lifetime of the control plane's store; recreating or restoring the store starts a new one.
+// Errors with which a client rejects an update from the control plane.
 var (
 	ErrOlderEpoch        = errors.New("the sender was replaced by a newer leader")
 	ErrEpochConflict     = errors.New("two leaders claim the same epoch")
-	ErrFormerIncarnation = errors.New("the client has switched to another incarnation")
+	ErrFormerIncarnation = errors.New("the client has switched to a control plane with a different data store")
 	ErrOlderVersion      = errors.New("a newer version is already cached")
-	ErrUnauthenticated   = errors.New("switching incarnations requires an authenticated stream")
+	ErrUnauthenticated   = errors.New("switching to a control plane with a different data store requires an authenticated stream")
 	ErrOtherRegion       = errors.New("the update's region differs from that of the cached views")
 )
 
-// Mark is the highest leader epoch and version that a client has accepted from one incarnation of the
-// control plane's store. Recreating the store starts a new incarnation; restoring a backup does not.
-type Mark struct {
+// HighestEpoch is the newest epoch and version that a client has accepted from one incarnation.
+type HighestEpoch struct {
 	Epoch view.Epoch `json:"epoch"`
 	// Version is the route table version, or zero if no table was applied.
 	Version view.Version `json:"version"`
 }
 
-// Marks lists the highest leader epoch accepted from each incarnation of the store (recreating it
-// starts a new one), most recently seen last. It is immutable.
-type Marks []Mark
+// HighestEpochs holds the newest epoch that a client has accepted from each incarnation. The current
+// incarnation is last. The list is immutable.
+type HighestEpochs []HighestEpoch
 
-// MaxMarks limits for how many store incarnations a client remembers the highest epoch.
-const MaxMarks = 8
+// MaxIncarnations is the number of incarnations whose highest epoch a client remembers.
+const MaxIncarnations = 8
 
 // Last returns the epoch of the leader that the client accepted most recently, or zero.
-func (m Marks) Last() view.Epoch {
-	if len(m) == 0 {
+func (h HighestEpochs) Last() view.Epoch {
+	if len(h) == 0 {
 		return view.Epoch{}
 	}
-	return m[len(m)-1].Epoch
+	return h[len(h)-1].Epoch
 }
 
-// ObserveEpoch checks a leader's epoch e and returns m with it recorded. foreign is true if the
-// leader uses a different store than the last one, which requires an authenticated sender. An error
-// wraps one of this package's errors or viewdiff.ErrMalformed, and m is returned unchanged.
-func (m Marks) ObserveEpoch(e view.Epoch, authenticated bool) (next Marks, foreign bool, err error) {
-	if e.Incarnation == "" {
-		return m, false, fmt.Errorf("cannot accept a leader epoch without an incarnation: %w", viewdiff.ErrMalformed)
+// ObserveEpoch returns a copy of the list that includes a leader's epoch. If [HighestEpochs.Check]
+// rejects that leader, it returns the original list and an error. An epoch without an incarnation
+// yields viewdiff.ErrMalformed.
+func (h HighestEpochs) ObserveEpoch(epoch view.Epoch, senderAuthenticated bool) (updated HighestEpochs, incarnationChanged bool, err error) {
+	if epoch.Incarnation == "" {
+		return h, false, fmt.Errorf("cannot accept a leader epoch without an incarnation: %w", viewdiff.ErrMalformed)
 	}
-	foreign, err = m.Check(e, authenticated)
+	incarnationChanged, err = h.Check(epoch, senderAuthenticated)
 	if err != nil {
-		return m, false, err
+		return h, false, err
 	}
-	mark := Mark{Epoch: e}
-	if old := m.Find(e.Incarnation); old != nil {
-		mark.Version = old.Version
+	entry := HighestEpoch{Epoch: epoch}
+	if old := h.Find(epoch.Incarnation); old != nil {
+		entry.Version = old.Version
 	}
-	return m.With(mark), foreign, nil
+	return h.With(entry), incarnationChanged, nil
 }
 
-// Check returns an error if updates from the leader with epoch e must be rejected. foreign is true if
-// that leader uses a different store incarnation than the last one, as when the store is recreated.
-func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error) {
-	last := m.Last()
+// Check returns an error if the epoch belongs to a replaced or conflicting leader. It accepts a
+// change of incarnation only from an authenticated sender.
+func (h HighestEpochs) Check(epoch view.Epoch, senderAuthenticated bool) (incarnationChanged bool, err error) {
+	last := h.Last()
 	if last.IsZero() {
 		return false, nil
 	}
-	foreign = e.Incarnation != last.Incarnation
-	if foreign && !authenticated {
-		return false, fmt.Errorf("cannot accept leader epoch %s: %w", e, ErrUnauthenticated)
+	incarnationChanged = epoch.Incarnation != last.Incarnation
+	if incarnationChanged && !senderAuthenticated {
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w", epoch, ErrUnauthenticated)
 	}
-	highest := m.Find(e.Incarnation)
+	highest := h.Find(epoch.Incarnation)
 	if highest == nil {
-		return foreign, nil
+		return incarnationChanged, nil
 	}
-	switch e.Compare(highest.Epoch) {
+	switch epoch.Compare(highest.Epoch) {
 	case view.Older:
-		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", e, ErrOlderEpoch, highest.Epoch)
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", epoch, ErrOlderEpoch, highest.Epoch)
 	case view.Conflicting:
-		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", e, ErrEpochConflict, highest.Epoch)
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", epoch, ErrEpochConflict, highest.Epoch)
 	case view.Same:
-		if foreign {
-			return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s); to switch back, restart the earlier control plane so that it gets a new epoch", e, ErrFormerIncarnation, last)
+		if incarnationChanged {
+			return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s); to switch back, restart the earlier control plane so that it gets a new epoch", epoch, ErrFormerIncarnation, last)
 		}
 	}
-	return foreign, nil
+	return incarnationChanged, nil
 }
 
-// Find returns the highest leader epoch and version accepted from the store with that ID, or nil.
-func (m Marks) Find(incarnation string) *Mark {
-	for i := range m {
-		if m[i].Epoch.Incarnation == incarnation {
-			return &m[i]
+// Find returns the highest epoch and version accepted from the given incarnation, or nil.
+func (h HighestEpochs) Find(incarnation string) *HighestEpoch {
+	for i := range h {
+		if h[i].Epoch.Incarnation == incarnation {
+			return &h[i]
 		}
 	}
 	return nil
 }
 
-// With returns a copy of m with mark as its newest entry, replacing any entry for the same store.
-func (m Marks) With(mark Mark) Marks {
-	out := slices.DeleteFunc(slices.Clone(m), func(old Mark) bool {
-		return old.Epoch.Incarnation == mark.Epoch.Incarnation
+// With returns a copy of the list that ends with entry. It drops that incarnation's earlier entry.
+func (h HighestEpochs) With(entry HighestEpoch) HighestEpochs {
+	out := slices.DeleteFunc(slices.Clone(h), func(old HighestEpoch) bool {
+		return old.Epoch.Incarnation == entry.Epoch.Incarnation
 	})
-	out = append(out, mark)
-	return out[max(0, len(out)-MaxMarks):]
+	out = append(out, entry)
+	return out[max(0, len(out)-MaxIncarnations):]
 }

@@ -13,8 +13,8 @@ type Host struct {
 	Name   string    `json:"name"`
 	Zone   string    `json:"zone"`
 	Joined time.Time `json:"joined"`
-	// Retired is set when an operator removes the host, so that operations stop waiting for it. The
-	// record remains because slots may refer to it. Reconnecting clears the flag.
+	// Retired is set when an operator removes the host, so that deploys stop waiting for it. The record
+	// remains because slots may refer to it. Reconnecting clears the flag.
 	Retired bool `json:"retired,omitempty"`
 	// Draining is set when an operator has asked to move all instances off the host.
 	Draining bool `json:"draining,omitempty"`
@@ -33,7 +33,7 @@ type HostState struct {
 	// Reported is true if the host has listed its instances since it connected.
 	Reported  bool
 	Instances []Instance
-	// Rejected identifies reported instances without a valid assignment. They are not in Instances.
+	// Rejected lists reported instances that the host was not assigned. They are not in Instances.
 	Rejected []Instance
 	// FullReports counts the complete instance lists received from the host.
 	FullReports uint64

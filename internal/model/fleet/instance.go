@@ -13,12 +13,12 @@ import (
 
 var ulidEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ")
 
-// InstanceID returns the ID for a new process: ulid with its last characters replaced by a hash of
-// the other arguments. Restarts of one replica (slot) thus share a suffix; see [naming.SameSlot].
+// InstanceID returns the ID for a new process. It replaces the end of ulid with a hash of the other
+// arguments, so all processes of one slot share a suffix. See [naming.SameSlot].
 func InstanceID(ulid, host, slot, revisionUID string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", host, slot, revisionUID))
-	tag := ulidEncoding.EncodeToString(sum[:])[:naming.SlotTagLength]
-	return ulid[:naming.InstanceIDLength-naming.SlotTagLength] + tag
+	tag := ulidEncoding.EncodeToString(sum[:])[:naming.SlotSuffixLength]
+	return ulid[:naming.InstanceIDLength-naming.SlotSuffixLength] + tag
 }
 
 // InstanceState is the lifecycle state of an instance's process.
@@ -33,8 +33,8 @@ const (
 
 // Instance is one process of a service, as its host last reported it.
 type Instance struct {
-	ID          string        `json:"id"` // unique to this process
-	Slot        string        `json:"slot"`
+	ID          string        `json:"id"`   // unique to this process
+	Slot        string        `json:"slot"` // e.g. "web-00007.0"
 	Service     string        `json:"service"`
 	Revision    string        `json:"revision"`
 	RevisionUID string        `json:"revisionUID,omitempty"`
@@ -43,9 +43,9 @@ type Instance struct {
 	Address     string        `json:"address"` // host:port that it listens on
 	State       InstanceState `json:"state"`
 	Pid         int           `json:"pid"`
-	// Restarts counts the slot's earlier processes under this assignment.
+	// Restarts counts the process restarts since the slot was assigned to the host.
 	Restarts          int   `json:"restarts"`
-	RestartGeneration int32 `json:"restartGeneration"`
+	RestartGeneration int32 `json:"restartGeneration"` // increases with each requested service restart
 	// LiveFor is how long the instance had been continuously live when reported, by the host's
 	// monotonic clock. It is zero if the instance is not live.
 	LiveFor time.Duration `json:"liveFor"`
@@ -62,7 +62,6 @@ type Instance struct {
 	// process failed.
 	PreviousExit string     `json:"previousExit,omitempty"`
 	SelfReport   SelfReport `json:"selfReport,omitzero"`
-	// UnavailableCredits is the capacity, in concurrent requests, held by each gateway that is
-	// disconnected from the host, keyed by gateway name.
+	// UnavailableCredits counts the credits held by disconnected gateways, by gateway name.
 	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
 }

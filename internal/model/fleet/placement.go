@@ -27,9 +27,9 @@ type TokenVerifier func(token string) ([]byte, error)
 
 var instanceIDPattern = regexp.MustCompile(`^[0-9A-Z]{26}$`)
 
-// Placement verifies a signed assignment token and returns its content. The token must have been
+// VerifyPlacement verifies a signed assignment token and returns its content. The token must have been
 // issued to host and must match the instance ID, so a host cannot claim another host's instance.
-func (verify TokenVerifier) Placement(token, host, instance string) (Placement, error) {
+func (verify TokenVerifier) VerifyPlacement(token, host, instance string) (Placement, error) {
 	var p Placement
 	payload, err := verify(token)
 	if err == nil {
@@ -46,25 +46,25 @@ func (verify TokenVerifier) Placement(token, host, instance string) (Placement, 
 	return p, nil
 }
 
-// Authorize checks that the signed token entitles a host to run instance i. i.Host must be the host's
+// Authorize checks that the signed token entitles a host to run inst. inst.Host must be the host's
 // authenticated name. Revocation is checked separately, with routetable.Route.Revokes.
-func (verify TokenVerifier) Authorize(token string, i Instance) error {
-	p, err := verify.Placement(token, i.Host, i.ID)
+func (verify TokenVerifier) Authorize(token string, inst Instance) error {
+	p, err := verify.VerifyPlacement(token, inst.Host, inst.ID)
 	if err != nil {
 		return err
 	}
-	if i.Service != p.Service || i.Revision != p.Revision || i.RevisionUID != p.RevisionUID || i.Slot != p.Slot {
+	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot {
 		return errors.New("the assignment token is for another slot")
 	}
-	if i.Address == "" && i.State == InstanceExited {
+	if inst.Address == "" && inst.State == InstanceExited {
 		return nil // it failed before it was given a port
 	}
-	addr, err := netip.ParseAddrPort(i.Address)
-	if err != nil || addr.String() != i.Address || addr.Addr().String() != p.IP {
+	addr, err := netip.ParseAddrPort(inst.Address)
+	if err != nil || addr.String() != inst.Address || addr.Addr().String() != p.IP {
 		return fmt.Errorf("the address is not a port on %s", p.IP)
 	}
 	return nil
 }
 
-// SlotID returns the ID of a revision's numbered replica (a slot), in the form REVISION.INDEX.
+// SlotID returns the ID of a revision's slot, in the form REVISION.INDEX.
 func SlotID(revision string, index int) string { return fmt.Sprintf("%s.%d", revision, index) }

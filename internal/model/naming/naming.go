@@ -1,4 +1,4 @@
-// Package naming validates service names, tags and host names.
+// Package naming validates service names, tags and host names, and compares instance IDs.
 package naming
 
 import (
@@ -25,7 +25,7 @@ func CheckServiceName(name string) error {
 		return Invalidf(hint, "a service name is required")
 	case len(name) > MaxServiceName:
 		return Invalidf(hint, "service name %q is too long: %d characters (maximum %d)", name, len(name), MaxServiceName)
-	case !IsLabel(name):
+	case !IsDNSLabel(name):
 		return Invalidf(hint, "service name %q is not a DNS label", name)
 	case strings.Contains(name, TagSeparator):
 		return Invalidf(hint, "service name %q must not contain the tag separator %q", name, TagSeparator)
@@ -38,7 +38,7 @@ func CheckTag(service, tag string) error {
 	maxLength := MaxLabel - len(service) - len(TagSeparator)
 	hint := fmt.Sprintf("use up to %d lower-case letters, digits and single dashes, e.g. blue", maxLength)
 	switch {
-	case !IsLabel(tag):
+	case !IsDNSLabel(tag):
 		return Invalidf(hint, "tag %q is not a DNS label", tag)
 	case strings.Contains(tag, TagSeparator):
 		return Invalidf(hint, "tag %q must not contain the tag separator %q", tag, TagSeparator)
@@ -48,8 +48,8 @@ func CheckTag(service, tag string) error {
 	return nil
 }
 
-// IsLabel reports whether s is a lower-case DNS label.
-func IsLabel(s string) bool {
+// IsDNSLabel reports whether s is a lower-case DNS label.
+func IsDNSLabel(s string) bool {
 	if s == "" || len(s) > MaxLabel || s[0] == '-' || s[len(s)-1] == '-' {
 		return false
 	}
@@ -75,11 +75,11 @@ func NormalizeHostName(service, name string) (string, error) {
 	}
 	labels := strings.Split(n, ".")
 	for _, l := range labels {
-		if !IsLabel(l) {
+		if !IsDNSLabel(l) {
 			return "", Invalidf(hint, "host name %q is not a DNS name: invalid label %q", name, l)
 		}
 	}
-	if owner := localOwner(labels); owner != "" && owner != service {
+	if owner := localhostService(labels); owner != "" && owner != service {
 		return "", Invalidf("NAME."+LocalDomain+" is reserved for service NAME; use another domain",
 			"host name %q is reserved for service %s", name, owner)
 	}
@@ -89,8 +89,8 @@ func NormalizeHostName(service, name string) (string, error) {
 	return n, nil
 }
 
-// localOwner returns the service that owns a name under .localhost, or "" for other domains.
-func localOwner(labels []string) string {
+// localhostService returns "web" for the labels of web.localhost, and "" outside .localhost.
+func localhostService(labels []string) string {
 	n := len(labels)
 	if n < 2 || labels[n-1] != LocalDomain {
 		return ""
@@ -124,4 +124,27 @@ func (e *InputError) Error() string { return e.Problem }
 // Invalidf returns an InputError. The hint may be empty.
 func Invalidf(hint, format string, args ...any) error {
 	return &InputError{Problem: fmt.Sprintf(format, args...), Hint: hint}
+}
+
+// A host generates instance IDs as ULIDs whose last SlotSuffixLength characters identify the host,
+// revision and slot. The suffix stays the same when the slot's process is restarted.
+const (
+	InstanceIDLength = 26
+	SlotSuffixLength = 10
+)
+
+// SameSlot reports whether two instance IDs are equal or belong to processes of the same slot.
+func SameSlot(a, b string) bool {
+	const tag = InstanceIDLength - SlotSuffixLength
+	return a == b || len(a) == InstanceIDLength && len(b) == InstanceIDLength && a[tag:] == b[tag:]
+}
+
+// IdentityMismatch reports whether a SPIFFE path, /service/SERVICE[/INSTANCE], names the wrong
+// service or instance. Any instance in the same slot matches. It returns false for other paths.
+func IdentityMismatch(path, service, instance string) bool {
+	parts := strings.Split(strings.TrimPrefix(path, "/"), "/")
+	if len(parts) < 2 || parts[0] != "service" {
+		return false
+	}
+	return parts[1] != service || len(parts) > 2 && !SameSlot(parts[2], instance)
 }

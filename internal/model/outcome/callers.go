@@ -11,17 +11,17 @@ import (
 // Caller is the zone and revision of a client that reports request results. Empty means unknown.
 type Caller struct{ Zone, Revision string }
 
-// Dimension is an attribute by which callers are grouped.
+// Dimension selects whether request results are grouped by the caller's zone or by its revision.
 type Dimension int
 
 const (
 	ByZone Dimension = iota
 	ByRevision
-	Dimensions
+	NumDimensions
 )
 
 const (
-	// MaxLabels limits how many caller zones, and caller revisions, an instance or service tracks.
+	// MaxLabels is the most caller zones tracked per instance or service. It also applies to revisions.
 	MaxLabels = 8
 	// MaxLabelLength limits a zone or revision name, in bytes.
 	MaxLabelLength = 64
@@ -32,7 +32,7 @@ type Label = unique.Handle[string]
 
 // labelLess orders labels by a hash that is the same on every machine.
 func labelLess(a, b Label) bool {
-	x, y := reporterHash(a.Value()), reporterHash(b.Value())
+	x, y := stableHash(a.Value()), stableHash(b.Value())
 	return x < y || x == y && a.Value() < b.Value()
 }
 
@@ -47,19 +47,19 @@ func ParseLabel(text string) (n Label, ok bool) {
 	return unique.Make(text), true
 }
 
-// origin caches a reporting client's zone and revision as validated labels.
-type origin struct {
+// callerLabels caches a reporting client's zone and revision as validated labels.
+type callerLabels struct {
 	caller  Caller
-	labels  [Dimensions]Label
+	labels  [NumDimensions]Label
 	invalid uint64 // number of invalid labels
 }
 
-func (o *origin) set(c Caller) {
+func (o *callerLabels) set(c Caller) {
 	if o.caller == c {
 		return
 	}
-	*o = origin{caller: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
-	for k, text := range [Dimensions]string{c.Zone, c.Revision} {
+	*o = callerLabels{caller: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
+	for k, text := range [NumDimensions]string{c.Zone, c.Revision} {
 		ok := false
 		if o.labels[k], ok = ParseLabel(text); !ok {
 			o.invalid++
@@ -67,87 +67,81 @@ func (o *origin) set(c Caller) {
 	}
 }
 
-// labeled reports whether the client gave a valid zone or revision name.
-func (o *origin) labeled() bool { return o.labels != [Dimensions]Label{} }
+// hasLabel reports whether the client gave a valid zone or revision name.
+func (o *callerLabels) hasLabel() bool { return o.labels != [NumDimensions]Label{} }
 
 // CallerOutcomes is one second of an instance's results from callers in one zone or revision.
 type CallerOutcomes struct {
-	Caller Label // zero for unlabeled callers and labels beyond the limit
+	Caller Label // zone or revision name; zero if unknown or beyond MaxLabels
 	Outcomes
 }
 
-// Breakdown groups an instance's request results by caller zone or revision. It covers only clients
-// that saw at least half of their requests to the service fail in that second.
+// Breakdown groups one second of an instance's request results by caller zone or revision. It covers
+// only clients for which at least half of all requests to the service failed.
 //
-// Only the first [MaxLabels] labels in hash order get their own entry, and each such entry is
-// complete. The result therefore does not depend on the order of reports or on the relays that merged
-// them.
+// At most [MaxLabels] names get their own entry. They are chosen by hash, so the order of reports
+// does not matter.
 type Breakdown []CallerOutcomes
 
-// Add adds request results x to the entry for callers with zone or revision c.
-func (ps *Breakdown) Add(c Label, x Outcomes) {
-	at := ps.find(c)
-	if at < 0 && c != (Label{}) && ps.numLabels() == MaxLabels {
-		last := ps.last()
-		if labelLess(c, (*ps)[last].Caller) {
-			out := (*ps)[last]
-			(*ps)[last] = CallerOutcomes{Caller: c}
-			ps.Add(Label{}, out.Outcomes)
+// Add adds request results to the entry for the caller's zone or revision.
+func (b *Breakdown) Add(caller Label, x Outcomes) {
+	at := b.indexOfCaller(caller)
+	if at < 0 && caller != (Label{}) && b.isFull() {
+		last := b.nextToEvict()
+		if labelLess(caller, (*b)[last].Caller) {
+			out := (*b)[last]
+			(*b)[last] = CallerOutcomes{Caller: caller}
+			b.Add(Label{}, out.Outcomes)
 			at = last
 		} else {
-			c, at = Label{}, ps.find(Label{})
+			caller, at = Label{}, b.indexOfCaller(Label{})
 		}
 	}
 	if at < 0 {
-		at = len(*ps)
-		*ps = append(*ps, CallerOutcomes{Caller: c})
+		at = len(*b)
+		*b = append(*b, CallerOutcomes{Caller: caller})
 	}
-	Join(&(*ps)[at].Outcomes, x)
+	Accumulate(&(*b)[at].Outcomes, x)
 }
 
-func (ps *Breakdown) find(c Label) int {
-	for i := range *ps {
-		if (*ps)[i].Caller == c {
+func (b *Breakdown) indexOfCaller(caller Label) int {
+	for i := range *b {
+		if (*b)[i].Caller == caller {
 			return i
 		}
 	}
 	return -1
 }
 
-// numLabels returns the number of entries to compare with MaxLabels. The entry for unnamed callers is
-// excluded only once the list has reached that length, which saves a search in shorter lists.
-func (ps *Breakdown) numLabels() int {
-	if len(*ps) < MaxLabels || ps.find(Label{}) < 0 {
-		return len(*ps)
-	}
-	return len(*ps) - 1
+// isFull reports whether [MaxLabels] zones or revisions already have their own entry.
+func (b *Breakdown) isFull() bool {
+	return len(*b) > MaxLabels || len(*b) == MaxLabels && b.indexOfCaller(Label{}) < 0
 }
 
-// last returns the index of the entry to evict first, whose label is last in hash order, or -1.
-func (ps *Breakdown) last() (at int) {
+// nextToEvict returns the index of the zone or revision name with the highest hash, or -1.
+func (b *Breakdown) nextToEvict() (at int) {
 	at = -1
-	for i := range *ps {
-		if c := (*ps)[i].Caller; c != (Label{}) && (at < 0 || labelLess((*ps)[at].Caller, c)) {
+	for i := range *b {
+		if c := (*b)[i].Caller; c != (Label{}) && (at < 0 || labelLess((*b)[at].Caller, c)) {
 			at = i
 		}
 	}
 	return at
 }
 
-// Total returns all request results for an instance: those in row, plus those kept apart in breakdown
-// because they came from clients whose requests mostly failed.
-func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
-	for i := range breakdown[ByZone] { // both dimensions have the same total
-		Join(&row, breakdown[ByZone][i].Outcomes)
+// Total sums an instance's request results from healthy clients and from mostly failing clients.
+func Total(healthyClients Outcomes, failingClients *[NumDimensions]Breakdown) Outcomes {
+	for i := range failingClients[ByZone] { // both dimensions have the same total
+		Accumulate(&healthyClients, failingClients[ByZone][i].Outcomes)
 	}
-	return row
+	return healthyClients
 }
 
 // Tally sums one second of a service's request results from callers in one zone or revision.
 type Tally struct {
 	Caller             Label
 	Results, Failed    uint64
-	Reporters, Failing Sketch // all clients, and those with at least 50% errors
+	Reporters, Failing ClientSet // all clients, and those with at least 50% errors
 }
 
 func (t *Tally) Add(o *Tally) {
@@ -155,26 +149,26 @@ func (t *Tally) Add(o *Tally) {
 	t.Reporters, t.Failing = t.Reporters|o.Reporters, t.Failing|o.Failing
 }
 
-// FindOrInsert returns the index of the entry in *all for which name returns c, adding create() if
-// there is none. The list keeps only the [MaxLabels] labels with the lowest hashes. overflow is true
-// if a label had to be dropped, and the index is -1 if the dropped label is c itself.
-func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, create func() T) (at int, overflow bool) {
-	if at = slices.IndexFunc(*all, func(x T) bool { return name(x) == c }); at >= 0 {
-		return at, false
+// FindOrInsert returns the index of the entry with the given label, creating the entry if needed.
+// Beyond [MaxLabels] entries, it drops the label with the highest hash and sets overflow. The index
+// is -1 if the new label was dropped.
+func FindOrInsert[T any](entries *[]T, label Label, labelOf func(T) Label, create func() T) (index int, overflow bool) {
+	if index = slices.IndexFunc(*entries, func(x T) bool { return labelOf(x) == label }); index >= 0 {
+		return index, false
 	}
-	if len(*all) < MaxLabels {
-		*all = append(*all, create())
-		return len(*all) - 1, false
+	if len(*entries) < MaxLabels {
+		*entries = append(*entries, create())
+		return len(*entries) - 1, false
 	}
 	last := 0
-	for i := range *all {
-		if labelLess(name((*all)[last]), name((*all)[i])) {
+	for i := range *entries {
+		if labelLess(labelOf((*entries)[last]), labelOf((*entries)[i])) {
 			last = i
 		}
 	}
-	if !labelLess(c, name((*all)[last])) {
+	if !labelLess(label, labelOf((*entries)[last])) {
 		return -1, true
 	}
-	(*all)[last] = create()
+	(*entries)[last] = create()
 	return last, true
 }

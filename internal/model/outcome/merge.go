@@ -6,8 +6,7 @@ import (
 	"slices"
 )
 
-// Observation is one client's request results for one instance in one second. Unlike [Row], it names
-// the instance by ID, because relays do not know the numbers that the server assigns to instances.
+// Observation is one client's request results for one instance in one second, as a relay sees them.
 type Observation struct {
 	Instance                        string
 	OK, Failed, Refused, Unanswered uint32  // Failed includes Refused and Unanswered
@@ -22,160 +21,152 @@ type Merged struct {
 	Stats Stats
 }
 
-// Partition splits an instance's request results by client. Those from clients whose requests mostly
-// failed are grouped once by zone and once by revision, and the rest are in Healthy. It is empty if
-// there are no such clients.
+// Partition splits an instance's request results between failing and healthy clients. A client is
+// failing if at least half of its requests to the service failed. Without failing clients, all fields
+// are zero.
 type Partition struct {
-	Zones, Revisions []Part
-	Healthy          Outcomes
+	Zones, Revisions []Subtotal // the failing clients' results, grouped in two ways
+	Healthy          Outcomes   // all other clients' results
 }
 
-// Part holds an instance's request results from callers in one zone or revision. Caller is the
-// 1-based index of that name in [MergedBatch.Callers], or 0 if the name is unknown.
-type Part struct {
-	Caller int
+// Subtotal holds an instance's request results from callers in one zone or revision.
+type Subtotal struct {
+	LabelIndex int // 1-based index of the name in MergedBatch.Labels, or 0 if unknown
 	Outcomes
 }
 
-// Group sums a service's request results from callers in one zone or revision. A group with Caller 0
-// only indicates that some callers reported no zone or revision.
-type Group struct {
+// ServiceSubtotal sums a service's request results from callers in one zone or revision.
+type ServiceSubtotal struct {
 	Service            string
-	Revision           bool // Caller names a revision rather than a zone
-	Caller             int  // 1-based index into MergedBatch.Callers
+	IsRevision         bool // the callers share a revision rather than a zone
+	LabelIndex         int  // 1-based index into MergedBatch.Labels; 0 is a placeholder for unnamed callers
 	Results, Failed    uint64
-	Reporters, Failing Sketch // all clients, and those with at least 50% errors
+	Reporters, Failing ClientSet // all clients, and those with at least 50% errors
 }
 
 // MergedBatch is what a relay sends each second: the sum of its clients' request results.
 type MergedBatch struct {
-	Number  uint64   // increases on a stream; set by the sender
-	Rows    []Merged // in order of first report
-	Groups  []Group  // sorted by service
-	Callers []string // zone and revision names, which Rows and Groups refer to by index
-	Reports int      // number of reports merged
+	Sequence  uint64            // increases on a stream; set by the sender
+	Instances []Merged          // totals per instance, in order of first report
+	Services  []ServiceSubtotal // totals per caller zone or revision, sorted by service
+	Labels    []string          // zone and revision names, referred to by index
+	Reports   int               // number of client reports merged
 }
 
-// MaxCallers limits the zone and revision names in a [MergedBatch]. Further names are omitted.
-const MaxCallers = 10_000
+// MaxBatchLabels limits the zone and revision names in a [MergedBatch]. Further names are omitted.
+const MaxBatchLabels = 10_000
 
 // Merger sums the request results that clients report to a relay. It uses the server's rules, so that
 // totals are the same with or without a relay. Its memory use is proportional to the number of
 // instances. It is not safe for concurrent use.
 type Merger struct {
-	// Service returns an instance's service according to the relay's cached views.
-	Service func(instance string) (service string, known bool)
+	// ServiceOf returns an instance's service according to the relay's cached views.
+	ServiceOf func(instance string) (service string, known bool)
 
-	rows       map[string]*pendingRow // keyed by instance ID
-	order      []*pendingRow          // values of rows, in order of first report
-	second     int64                  // number of calls to Seal
-	reports    int                    // reports merged in this second
-	passes     uint64                 // numbers each scan of a report, to detect duplicate rows
-	discarded  map[Reason]uint64
-	batch      map[string]Counts               // the current report's totals, keyed by service
-	tallies    map[string]*[Dimensions][]Tally // keyed by service
-	unlabeled  map[string]*[Dimensions]bool    // services with unlabeled callers
-	identities Identities
-	quotas     map[string]*Quota // keyed by instance ID
+	pending      map[string]*pendingTotals // this second's totals, by instance ID
+	order        []*pendingTotals          // values of pending, in order of first report
+	tick         int64                     // the current second; Flush advances it
+	reports      int                       // reports merged in this second
+	scanID       uint64                    // numbers each scan of a report, to detect duplicates
+	discarded    map[DiscardReason]uint64
+	reportTotals map[string]Counts                  // the current report's totals, keyed by service
+	tallies      map[string]*[NumDimensions][]Tally // totals per caller zone and revision, by service
+	unlabeled    map[string]*[NumDimensions]bool    // services with callers of unknown zone or revision
+	identities   IdentityTracker
+	quotas       map[string]*Quota // per-client limits on results, by instance ID
 }
 
-// pendingRow accumulates an instance's results for the current second.
-type pendingRow struct {
+// pendingTotals accumulates an instance's request results for the current second.
+type pendingTotals struct {
 	Merged
-	stats Accumulator
-	parts [Dimensions]Breakdown // results from clients whose requests mostly failed
-	pass  uint64                // last pass over a report that included the instance
+	stats          Accumulator
+	failingClients [NumDimensions]Breakdown // results from clients whose requests mostly failed
+	lastScanID     uint64                   // used to detect an instance listed twice in one report
 }
 
 // NewMerger returns an empty Merger. service looks up the service that an instance belongs to.
 func NewMerger(service func(instance string) (string, bool)) *Merger {
-	return &Merger{Service: service, rows: map[string]*pendingRow{}, discarded: map[Reason]uint64{}, batch: map[string]Counts{}, tallies: map[string]*[Dimensions][]Tally{}, unlabeled: map[string]*[Dimensions]bool{}, identities: Identities{}, quotas: map[string]*Quota{}}
+	return &Merger{ServiceOf: service, pending: map[string]*pendingTotals{}, discarded: map[DiscardReason]uint64{}, reportTotals: map[string]Counts{}, tallies: map[string]*[NumDimensions][]Tally{}, unlabeled: map[string]*[NumDimensions]bool{}, identities: IdentityTracker{}, quotas: map[string]*Quota{}}
 }
 
-// Add merges the report with the given sequence number from stream t. Invalid rows and rows for
-// unknown instances are discarded individually.
-func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
-	if !t.Admit(number, len(rows), m.second, m.discarded) {
+// Add merges one client report. It skips observations that are invalid or name unknown instances.
+func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation) {
+	if !stream.Admit(sequence, len(observations), m.tick, m.discarded) {
 		return
 	}
 	m.reports++
-	shared := m.identities.Shared(t, m.second)
-	clear(m.batch)
-	m.passes += 2
-	for i := range rows { // first pass: per-service totals for the peer comparison
-		if service, row, ok := m.row(&rows[i]); ok && m.firstInPass(rows[i].Instance, m.passes) {
+	shared := m.identities.RecordReport(stream, m.tick)
+	clear(m.reportTotals)
+	m.scanID += 2
+	for i := range observations { // first pass: per-service totals for the peer comparison
+		if service, row, ok := m.parseObservation(&observations[i]); ok && m.firstInScan(observations[i].Instance, m.scanID) {
 			n, failed := row.Capped()
-			f := m.batch[service]
-			m.batch[service] = Counts{f.Results + uint64(n), f.Failed + uint64(failed)}
+			f := m.reportTotals[service]
+			m.reportTotals[service] = Counts{f.Results + uint64(n), f.Failed + uint64(failed)}
 		}
 	}
-	for service, f := range m.batch {
-		for k := range Dimensions {
+	for service, f := range m.reportTotals {
+		for k := range NumDimensions {
 			if f.Results > 0 {
-				m.addTally(service, k, t.Tally(k, f))
+				m.addTally(service, k, stream.NewTally(k, f))
 			}
 		}
 	}
-	for i := range rows {
-		switch service, row, ok := m.row(&rows[i]); {
+	for i := range observations {
+		switch service, row, ok := m.parseObservation(&observations[i]); {
+		case !ok && row.Valid():
+			m.discarded[UnknownInstance]++
 		case !ok:
-			m.discarded[m.discardReason(&row)]++
-		case !m.firstInPass(rows[i].Instance, m.passes+1):
+			m.discarded[OutOfRange]++
+		case !m.firstInScan(observations[i].Instance, m.scanID+1):
 			m.discarded[TooMany]++
 		default:
-			m.add(t, shared, rows[i].Instance, m.batch[service], row)
+			m.addCounts(stream, shared, observations[i].Instance, m.reportTotals[service], row)
 		}
 	}
 }
 
-// row converts a client's request counts for one instance to a Row, and looks up the instance's
-// service. ok is false if the counts are invalid or the instance is unknown.
-func (m *Merger) row(s *Observation) (service string, row Row, ok bool) {
-	row = Row{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing}
-	service, ok = m.Service(s.Instance)
+// parseObservation returns an observation's service and request counts. ok is false if the counts are
+// invalid or the instance is unknown.
+func (m *Merger) parseObservation(s *Observation) (service string, row InstanceCounts, ok bool) {
+	row = InstanceCounts{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing}
+	service, ok = m.ServiceOf(s.Instance)
 	return service, row, ok && row.Valid()
 }
 
-func (m *Merger) discardReason(row *Row) Reason {
-	if row.Valid() {
-		return UnknownInstance
-	}
-	return OutOfRange
-}
-
-// firstInPass reports whether this is the instance's first row in the current scan of a client's
-// report. pass is that scan's unique number. It creates the instance's entry in m.rows if needed.
-func (m *Merger) firstInPass(instance string, pass uint64) bool {
-	x := m.rows[instance]
+// firstInScan reports whether this is the first call for the instance with this scanID, to detect
+// duplicates in a report. It adds the instance to m.pending if needed.
+func (m *Merger) firstInScan(instance string, scanID uint64) bool {
+	x := m.pending[instance]
 	if x == nil {
-		x = &pendingRow{Merged: Merged{Instance: instance}}
-		m.rows[instance] = x
+		x = &pendingTotals{Merged: Merged{Instance: instance}}
+		m.pending[instance] = x
 		m.order = append(m.order, x)
 	}
-	first := x.pass != pass
-	x.pass = pass
+	first := x.lastScanID != scanID
+	x.lastScanID = scanID
 	return first
 }
 
-// add merges row, the request results of client t for one instance. all is the client's total for the
-// whole service. shared means that other streams use t's identity and share its per-second limit.
-func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Row) {
-	n, failed := row.Capped()
+// addCounts merges a client's request counts for one instance. serviceTotal is that client's total
+// across all instances. sharesQuota is true if other streams use the same client identity.
+func (m *Merger) addCounts(stream *Stream, sharesQuota bool, instance string, serviceTotal Counts, counts InstanceCounts) {
+	n, failed := counts.Capped()
 	if n == 0 {
 		return
 	}
-	o := m.rows[instance]
-	o.stats.AddRow(&row)
-	x := t.Compare(all, n, failed, row.Refused > 0)
-	x.Unanswered = min(row.Unanswered, failed)
-	if shared {
+	o := m.pending[instance]
+	o.stats.AddCounts(&counts)
+	x := stream.CompareWithPeers(serviceTotal, n, failed, counts.Refused > 0)
+	x.Unanswered = min(counts.Unanswered, failed)
+	if sharesQuota {
 		if m.quotas[instance] == nil {
 			m.quotas[instance] = &Quota{}
 		}
-		x = m.quotas[instance].Scale(x, m.second)
+		x = m.quotas[instance].Scale(x, m.tick)
 	}
 	if x.OK+x.Failed > 0 {
-		t.Record(&o.Outcomes, &o.parts, all, x)
+		stream.Record(&o.Outcomes, &o.failingClients, serviceTotal, x)
 	}
 }
 
@@ -183,13 +174,13 @@ func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Ro
 func (m *Merger) addTally(service string, k Dimension, t Tally) {
 	if t.Caller == (Label{}) {
 		if m.unlabeled[service] == nil {
-			m.unlabeled[service] = &[Dimensions]bool{}
+			m.unlabeled[service] = &[NumDimensions]bool{}
 		}
 		m.unlabeled[service][k] = true
 		return
 	}
 	if m.tallies[service] == nil {
-		m.tallies[service] = &[Dimensions][]Tally{}
+		m.tallies[service] = &[NumDimensions][]Tally{}
 	}
 	all := &m.tallies[service][k]
 	if at, _ := FindOrInsert(all, t.Caller, func(x Tally) Label { return x.Caller }, func() Tally { return Tally{Caller: t.Caller} }); at >= 0 {
@@ -197,64 +188,65 @@ func (m *Merger) addTally(service string, k Dimension, t Tally) {
 	}
 }
 
-// Seal ends the current second and returns the reports merged during it as one batch.
-func (m *Merger) Seal() MergedBatch {
+// Flush ends the current second and returns the reports merged during it as one batch.
+func (m *Merger) Flush() MergedBatch {
 	out := MergedBatch{Reports: m.reports}
-	indexes := map[Label]int{} // 1-based index into Callers
+	indexes := map[Label]int{} // 1-based index into Labels
 	for _, x := range m.order {
 		healthy := x.Outcomes
-		x.Outcomes, x.Stats = Total(healthy, &x.parts), x.stats.Stats()
+		x.Outcomes, x.Stats = Total(healthy, &x.failingClients), x.stats.Stats()
 		if x.Stats.Requests == 0 {
 			continue
 		}
-		if len(x.parts[ByZone]) > 0 {
-			x.Partition = Partition{out.encodeParts(x.parts[ByZone], indexes), out.encodeParts(x.parts[ByRevision], indexes), healthy}
+		if len(x.failingClients[ByZone]) > 0 {
+			x.Partition = Partition{out.encodeBreakdown(x.failingClients[ByZone], indexes), out.encodeBreakdown(x.failingClients[ByRevision], indexes), healthy}
 		}
-		out.Rows = append(out.Rows, x.Merged)
+		out.Instances = append(out.Instances, x.Merged)
 	}
 	for service, all := range m.tallies {
-		for k := range Dimensions {
+		for k := range NumDimensions {
 			for _, t := range all[k] {
-				out.Groups = append(out.Groups, Group{service, k == ByRevision, out.labelIndex(t.Caller, indexes), t.Results, t.Failed, t.Reporters, t.Failing})
+				out.Services = append(out.Services, ServiceSubtotal{service, k == ByRevision, out.labelIndex(t.Caller, indexes), t.Results, t.Failed, t.Reporters, t.Failing})
 			}
 		}
 	}
 	for service, some := range m.unlabeled {
-		for k := range Dimensions {
+		for k := range NumDimensions {
 			if some[k] && m.tallies[service] != nil {
-				out.Groups = append(out.Groups, Group{Service: service, Revision: k == ByRevision})
+				out.Services = append(out.Services, ServiceSubtotal{Service: service, IsRevision: k == ByRevision})
 			}
 		}
 	}
-	slices.SortStableFunc(out.Groups, func(a, b Group) int { return cmp.Compare(a.Service, b.Service) })
-	m.rows, m.order, m.reports = map[string]*pendingRow{}, nil, 0
+	slices.SortStableFunc(out.Services, func(a, b ServiceSubtotal) int { return cmp.Compare(a.Service, b.Service) })
+	m.pending, m.order, m.reports = map[string]*pendingTotals{}, nil, 0
 	clear(m.tallies)
 	clear(m.unlabeled)
-	m.identities.Expire(m.second)
-	maps.DeleteFunc(m.quotas, func(_ string, v *Quota) bool { return m.second-v.tick > expiryInterval })
-	m.second++
+	m.identities.Expire(m.tick)
+	maps.DeleteFunc(m.quotas, func(_ string, v *Quota) bool { return m.tick-v.tick > expiryInterval })
+	m.tick++
 	return out
 }
 
-// labelIndex returns the 1-based index of the zone or revision name c in s.Callers, adding it if
-// needed. It returns 0 if c is empty or does not fit. indexes caches the names already added.
-func (s *MergedBatch) labelIndex(c Label, indexes map[Label]int) int {
-	at, known := indexes[c]
-	if !known && c != (Label{}) && len(s.Callers) < MaxCallers {
-		s.Callers = append(s.Callers, c.Value())
-		at = len(s.Callers)
-		indexes[c] = at
+// labelIndex returns the 1-based index of a zone or revision name in s.Labels, adding it if needed.
+// It returns 0 if the name is empty or s.Labels is full. indexes caches earlier results.
+func (s *MergedBatch) labelIndex(name Label, indexes map[Label]int) int {
+	at, known := indexes[name]
+	if !known && name != (Label{}) && len(s.Labels) < MaxBatchLabels {
+		s.Labels = append(s.Labels, name.Value())
+		at = len(s.Labels)
+		indexes[name] = at
 	}
 	return at
 }
 
-// encodeParts converts ps to wire form, replacing each label with its index in s.Callers.
-func (s *MergedBatch) encodeParts(ps Breakdown, indexes map[Label]int) (out []Part) {
-	for _, p := range ps {
-		out = append(out, Part{s.labelIndex(p.Caller, indexes), p.Outcomes})
+// encodeBreakdown converts request results per caller zone or revision to their wire form, in which
+// each name is an index into s.Labels.
+func (s *MergedBatch) encodeBreakdown(breakdown Breakdown, indexes map[Label]int) (out []Subtotal) {
+	for _, p := range breakdown {
+		out = append(out, Subtotal{s.labelIndex(p.Caller, indexes), p.Outcomes})
 	}
 	return out
 }
 
-// Discarded returns the number of discarded rows by reason.
-func (m *Merger) Discarded() map[Reason]uint64 { return m.discarded }
+// Discarded returns the number of discarded observations by reason.
+func (m *Merger) Discarded() map[DiscardReason]uint64 { return m.discarded }

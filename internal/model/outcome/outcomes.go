@@ -1,65 +1,62 @@
+// Package outcome defines the request outcomes that clients report about instances, and the rules
+// for capping and merging them. Relays and the server share these rules, so a report has the same
+// effect whether or not it passes through a relay.
 package outcome
 
 import "math/bits"
 
-// Outcomes sums the request results for one instance over Span seconds. Each reporter's results are
-// capped first, so that a high-volume reporter cannot dominate.
+// Outcomes sums the request results for one instance. Each client's counts are capped first, so that
+// a busy client cannot dominate. Peers are the other instances of the same service.
 type Outcomes struct {
-	Span   uint8 // seconds that the row covers, at most 10; above one only without failures
+	Span   uint8 // seconds covered, at most 10; more than 1 only if nothing failed
 	OK     uint32
 	Failed uint32
-	// Unanswered counts the failures in which the client gave up on an unresponsive instance. It is
-	// used only in explanations.
+	// Unanswered counts the failures in which the client gave up waiting. It is for display only.
 	Unanswered uint32
-	// Compared counts the results from reporters that also called the instance's peers. Expected is how
-	// many of those would have failed at the same reporters' peer failure rate, in thousandths.
-	// Failures caused by a faulty reporter or a shared outage are thus expected, and do not count
-	// against the instance.
+	// Compared counts the results from clients that also called peers.
 	Compared uint32
-	Expected uint64
-	Reporters,
-	// Failing contains the reporters with clearly more failures here than on peers, or with failures
-	// and no peer results.
-	Failing,
-	// Refused contains the reporters whose connection was refused.
-	Refused Sketch
-	// PeerResults and PeerFailed count results at the service's other instances since this instance's
-	// previous results. They are set when the second ends.
+	// Expected predicts the failures among the Compared results from the failure rate at peers.
+	// 1000 is one failure. Expected failures do not count against the instance.
+	Expected  uint64
+	Reporters ClientSet // all clients that reported results
+	Failing   ClientSet // clients that failed clearly more here than at peers, or failed and called no peer
+	Refused   ClientSet // clients whose connection was refused
+	// PeerResults and PeerFailed count requests to peers since this instance's previous Outcomes.
 	PeerResults, PeerFailed uint32
-	// Sources names the reporters of the failures.
-	Sources Sources
+	// Sources has the names and counts of the clients that reported the most failures.
+	Sources FailuresByClient
 }
 
-// Sketch is an approximate set of clients that reported results, each hashed to one of 64 bits.
-type Sketch uint64
+// ClientSet is an approximate set of clients. Each client's identity is hashed to one of 64 bits.
+type ClientSet uint64
 
-// With returns s with the reporter that has the given identity hash added.
-func (s Sketch) With(hash uint64) Sketch { return s | 1<<(hash%64) }
+// With returns a copy of the set that includes the client with the given identity hash.
+func (s ClientSet) With(hash uint64) ClientSet { return s | 1<<(hash%64) }
 
 // Count estimates the size of the set. Hash collisions make it too low for large sets.
-func (s Sketch) Count() int { return bits.OnesCount64(uint64(s)) }
+func (s ClientSet) Count() int { return bits.OnesCount64(uint64(s)) }
 
-// Sample returns the request and failure counts of x, without the sets of reporters.
+// Sample returns only the request and failure counts of x.
 func (x Outcomes) Sample() Sample {
 	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
 }
 
 // Limits on the request results that one client reports.
 const (
-	// Cap is the most results that count from one client, per instance and second.
-	Cap = 20
-	// MaxCount is the largest plausible count in a row.
+	// MaxResultsPerClient is the most results that count from one client, per instance and second.
+	MaxResultsPerClient = 20
+	// MaxCount is the largest plausible number of successes or failures per instance and second.
 	MaxCount = 1 << 20
-	// MaxRows limits the rows in a batch. A larger batch is rejected entirely.
+	// MaxRows limits the instances in a batch. A larger batch is rejected entirely.
 	MaxRows = 20_000
-	// failingMargin is the excess failure rate over the peers, in thousandths, above which a reporter
-	// is added to [Outcomes.Failing].
+	// failingMargin is how far an instance's failure rate must exceed that of other instances, in
+	// thousandths, for the client to be added to [Outcomes.Failing].
 	failingMargin = 100
 )
 
-// Row counts the results of one client's requests to one instance in one second.
-type Row struct {
-	Instance uint32 // the number that the server's registry assigned to it
+// InstanceCounts counts the results of one client's requests to one instance in one second.
+type InstanceCounts struct {
+	Instance uint32 // numeric ID
 	OK       uint32
 	Failed   uint32 // includes Refused and Unanswered
 	Refused  uint32
@@ -74,9 +71,9 @@ type Counts struct{ Results, Failed uint64 }
 // mostlyFailed reports whether at least half of the results are failures.
 func (f Counts) mostlyFailed() bool { return f.Results > 0 && 2*f.Failed >= f.Results }
 
-// AddRow adds the row's results to f.
-func (f *Counts) AddRow(row Outcomes) {
-	f.Results, f.Failed = f.Results+uint64(row.OK+row.Failed), f.Failed+uint64(row.Failed)
+// AddOutcomes adds one instance's request and failure counts to the totals.
+func (f *Counts) AddOutcomes(outcomes Outcomes) {
+	f.Results, f.Failed = f.Results+uint64(outcomes.OK+outcomes.Failed), f.Failed+uint64(outcomes.Failed)
 }
 
 func (f *Counts) Sub(x Counts) { f.Results, f.Failed = f.Results-x.Results, f.Failed-x.Failed }
@@ -84,29 +81,29 @@ func (f *Counts) Sub(x Counts) { f.Results, f.Failed = f.Results-x.Results, f.Fa
 func (f *Counts) Add(x Counts) { f.Results, f.Failed = f.Results+x.Results, f.Failed+x.Failed }
 
 // Valid reports whether the counts are consistent and plausible.
-func (row *Row) Valid() bool {
+func (row *InstanceCounts) Valid() bool {
 	return row.OK <= MaxCount && row.Failed <= MaxCount && row.Refused <= row.Failed && row.Unanswered <= row.Failed
 }
 
-// Capped returns the row's results and failures, scaled down to at most [Cap] results.
-func (row *Row) Capped() (n, failed uint32) {
-	n, failed = row.OK+row.Failed, row.Failed
-	if n > Cap {
-		failed = (failed*Cap + n - 1) / n // round up so that a rare failure is not lost
-		n = Cap
+// Capped returns the request and failure counts, scaled down to at most [MaxResultsPerClient].
+func (row *InstanceCounts) Capped() (requests, failed uint32) {
+	requests, failed = row.OK+row.Failed, row.Failed
+	if requests > MaxResultsPerClient {
+		failed = (failed*MaxResultsPerClient + requests - 1) / requests // round up so that a rare failure is not lost
+		requests = MaxResultsPerClient
 	}
-	return n, failed
+	return requests, failed
 }
 
-// Join adds the request results in x to *to. Both must be for the same instance and second.
-func Join(to *Outcomes, x Outcomes) {
-	to.OK += x.OK
-	to.Failed += x.Failed
-	to.Unanswered += x.Unanswered
-	to.Compared += x.Compared
-	to.Expected += x.Expected
-	to.Reporters |= x.Reporters
-	to.Failing |= x.Failing
-	to.Refused |= x.Refused
-	to.Sources = to.Sources.Merge(x.Sources)
+// Accumulate adds the request results in x to total. Both must cover the same instance and second.
+func Accumulate(total *Outcomes, x Outcomes) {
+	total.OK += x.OK
+	total.Failed += x.Failed
+	total.Unanswered += x.Unanswered
+	total.Compared += x.Compared
+	total.Expected += x.Expected
+	total.Reporters |= x.Reporters
+	total.Failing |= x.Failing
+	total.Refused |= x.Refused
+	total.Sources = total.Sources.Merge(x.Sources)
 }

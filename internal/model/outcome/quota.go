@@ -6,67 +6,66 @@ import (
 	"math/bits"
 )
 
-// Identities detects clients that report request results over several streams under one identity,
-// such as the processes of one service. Those streams share one limit on results; see [Quota].
-type Identities map[uint64]identityState // keyed by identity hash
+// IdentityTracker detects when several streams report request results under one client identity, as
+// the processes of one service do. Those streams share a [Quota].
+type IdentityTracker map[uint64]identityState // keyed by identity hash
 
 // identityState records which stream last reported request results under a client identity.
 type identityState struct {
-	stream *Stream // most recent stream
-	at     int64   // second of its last report
-	shared int64   // last second in which several streams used the identity, or 0
+	stream     *Stream // most recent stream
+	reportedAt int64   // tick of that stream's last report
+	sharedAt   int64   // last tick in which several streams used the identity, or 0
 }
 
-// Shared records that stream t sent a report at second now. It reports whether another stream has
-// recently used the same client identity.
-func (s Identities) Shared(t *Stream, now int64) bool {
-	x := s[t.hash]
-	if x.stream != nil && x.stream != t && now-x.at <= 1 {
-		x.shared = now
+// RecordReport notes that stream sent a report in the given tick. shared is true if another stream
+// has recently used the same client identity.
+func (s IdentityTracker) RecordReport(stream *Stream, tick int64) (shared bool) {
+	x := s[stream.hash]
+	if x.stream != nil && x.stream != stream && tick-x.reportedAt <= 1 {
+		x.sharedAt = tick
 	}
-	x.stream, x.at = t, now
-	s[t.hash] = x
-	return x.shared != 0 && now-x.shared <= 1
+	x.stream, x.reportedAt = stream, tick
+	s[stream.hash] = x
+	return x.sharedAt != 0 && tick-x.sharedAt <= 1
 }
 
 // expiryInterval is the number of seconds between sweeps for clients that have stopped reporting.
 const expiryInterval = 64
 
-// Expire periodically removes identities that have stopped reporting. now is in seconds.
-func (s Identities) Expire(now int64) {
-	if now%expiryInterval == 0 {
-		maps.DeleteFunc(s, func(_ uint64, x identityState) bool { return now-x.at > 1 })
+// Expire forgets identities that have stopped reporting. It acts once every expiryInterval ticks.
+func (s IdentityTracker) Expire(tick int64) {
+	if tick%expiryInterval == 0 {
+		maps.DeleteFunc(s, func(_ uint64, x identityState) bool { return tick-x.reportedAt > 1 })
 	}
 }
 
-// Quota limits streams with the same client identity to a total of [Cap] results per second for one
-// instance. To keep its size fixed, identities that hash to the same one of 64 entries share a limit.
+// Quota limits how many request results per second count from each client identity, so that opening
+// more streams gains a client no influence. Each instance has its own Quota.
 type Quota struct {
 	tick  int64
-	usage [64]quotaUsage
+	usage [64]quotaUsage // by identity hash; colliding identities share a limit
 }
 
 // quotaUsage counts one identity's request results against its per-second limit.
 type quotaUsage struct {
-	prev, cur  uint16 // results in the previous and current second
-	ok, failed uint16 // fractional results carried over, in 1/65536
-	refused    bool   // a refusal has been counted this second
+	prev, cur                    uint16 // results reported in the previous and current second
+	okRemainder, failedRemainder uint16 // left over from scaling the counts down, in 1/65536
+	refusalCounted               bool   // a refused connection has been counted this second
 }
 
-// Scale reduces the request counts in x so that all streams of its client together count for about
-// [Cap] results per second. Fractions carry over to the next report, but each second's first refused
-// connection counts immediately.
-func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
-	v.rotate(now)
+// Scale reduces the request counts of one report to fit the sender's quota, which is about
+// [MaxResultsPerClient] per second. Rounding remainders carry over to the sender's next report.
+func (v *Quota) Scale(x Outcomes, tick int64) Outcomes {
+	v.advanceTo(tick)
 	n := x.OK + x.Failed
 	u := &v.usage[bits.TrailingZeros64(uint64(x.Reporters))]
 	u.cur = uint16(min(uint32(u.cur)+n, math.MaxUint16))
-	part := Cap << 16 / max(uint32(u.prev), uint32(u.cur), Cap)
-	ok, failed := uint32(u.ok)+x.OK*part, uint32(u.failed)+x.Failed*part
-	u.ok, u.failed = uint16(ok), uint16(failed)
+	part := MaxResultsPerClient << 16 / max(uint32(u.prev), uint32(u.cur), MaxResultsPerClient)
+	ok, failed := uint32(u.okRemainder)+x.OK*part, uint32(u.failedRemainder)+x.Failed*part
+	u.okRemainder, u.failedRemainder = uint16(ok), uint16(failed)
 	x.OK, x.Failed = ok>>16, failed>>16
-	if x.Refused != 0 && !u.refused {
-		x.Failed, u.refused = max(x.Failed, 1), true
+	if x.Refused != 0 && !u.refusalCounted { // never round away the first refused connection of a tick
+		x.Failed, u.refusalCounted = max(x.Failed, 1), true
 	}
 	if x.Compared > 0 {
 		x.Compared, x.Expected = x.OK+x.Failed, x.Expected/uint64(n)*uint64(x.OK+x.Failed)
@@ -78,18 +77,18 @@ func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
 	return x
 }
 
-// rotate starts counting for the second now, keeping the preceding second's counts in prev.
-func (v *Quota) rotate(now int64) {
-	if v.tick == now {
+// advanceTo starts counting usage for a new tick, and remembers the usage of the tick before it.
+func (v *Quota) advanceTo(tick int64) {
+	if v.tick == tick {
 		return
 	}
-	consecutive := now == v.tick+1
+	consecutive := tick == v.tick+1
 	for i := range v.usage {
 		x := &v.usage[i]
 		if x.prev = x.cur; !consecutive {
 			x.prev = 0
 		}
-		x.cur, x.refused = 0, false
+		x.cur, x.refusalCounted = 0, false
 	}
-	v.tick = now
+	v.tick = tick
 }

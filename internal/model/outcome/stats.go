@@ -22,11 +22,11 @@ type Timing struct {
 // Histogram lists the non-empty latency buckets in ascending order, each as count*32 + index.
 type Histogram []uint64
 
-const buckets = 32 // number of latency histogram buckets
+const latencyBuckets = 32
 
-// bounds holds the upper bound of each latency bucket, from 0.5 ms to 23 s. The last bucket also
+// bucketBounds holds the upper bound of each latency bucket, from 0.5 ms to 23 s. The last bucket also
 // holds all longer durations. The bounds are part of the wire and storage formats.
-var bounds = func() (b [buckets]time.Duration) {
+var bucketBounds = func() (b [latencyBuckets]time.Duration) {
 	for i := range b {
 		b[i] = [2]time.Duration{500_000, 707_107}[i%2] << (i / 2)
 	}
@@ -37,35 +37,36 @@ var bounds = func() (b [buckets]time.Duration) {
 func (h Histogram) Quantile(q float64) time.Duration {
 	var rank float64
 	for _, entry := range h {
-		rank += float64(entry / buckets)
+		rank += float64(entry / latencyBuckets)
 	}
 	rank *= q
 	for _, entry := range h {
-		i, n := entry%buckets, float64(entry/buckets)
+		i, n := entry%latencyBuckets, float64(entry/latencyBuckets)
 		if rank <= n {
 			var lower time.Duration
 			if i > 0 {
-				lower = bounds[i-1]
+				lower = bucketBounds[i-1]
 			}
-			return lower + time.Duration(float64(bounds[i]-lower)*rank/n)
+			return lower + time.Duration(float64(bucketBounds[i]-lower)*rank/n)
 		}
 		rank -= n
 	}
 	return 0
 }
 
-// Accumulator sums untrusted Stats without allocating. Sums saturate instead of overflowing.
+// Accumulator sums untrusted request counts and timings without allocating. Sums saturate instead of
+// overflowing.
 type Accumulator struct {
 	busyMicros       uint64
 	requests, errors uint32
-	latency          [buckets]uint32
+	latency          [latencyBuckets]uint32
 }
 
 // maxBusy limits the duration that one request adds to Timing.BusyMicros.
 const maxBusy = time.Hour
 
-// AddRow adds the request counts and timings of r, which must be valid.
-func (a *Accumulator) AddRow(r *Row) { a.add(r.OK+r.Failed, r.Failed, r.Timing) }
+// AddCounts adds the request counts and timings of r, which must be valid.
+func (a *Accumulator) AddCounts(r *InstanceCounts) { a.add(r.OK+r.Failed, r.Failed, r.Timing) }
 
 // Add adds s, clamping values that are inconsistent with its request count.
 func (a *Accumulator) Add(s *Stats) { a.add(s.Requests, min(s.Errors, s.Requests), &s.Timing) }
@@ -78,10 +79,10 @@ func (a *Accumulator) add(requests, errors uint32, t *Timing) {
 	}
 	saturatingAdd(&a.busyMicros, min(t.BusyMicros, uint64(requests)*uint64(maxBusy/time.Microsecond)))
 	successes := uint64(requests - errors)
-	for _, entry := range t.Latency[:min(len(t.Latency), buckets)] {
-		n := min(entry/buckets, successes)
+	for _, entry := range t.Latency[:min(len(t.Latency), latencyBuckets)] {
+		n := min(entry/latencyBuckets, successes)
 		successes -= n
-		saturatingAdd(&a.latency[entry%buckets], uint32(n))
+		saturatingAdd(&a.latency[entry%latencyBuckets], uint32(n))
 	}
 }
 
@@ -92,10 +93,10 @@ func (a *Accumulator) Empty() bool { return a.requests == 0 }
 
 // Stats returns the sums.
 func (a *Accumulator) Stats() Stats {
-	entries := make(Histogram, 0, buckets)
+	entries := make(Histogram, 0, latencyBuckets)
 	for i, n := range &a.latency {
 		if n > 0 {
-			entries = append(entries, uint64(n)*buckets+uint64(i))
+			entries = append(entries, uint64(n)*latencyBuckets+uint64(i))
 		}
 	}
 	return Stats{a.requests, a.errors, Timing{a.busyMicros, append(Histogram(nil), entries...)}}
@@ -105,22 +106,22 @@ func (a *Accumulator) Stats() Stats {
 type Recorder struct {
 	busyMicros atomic.Uint64
 	// Allocated on first use, because a client may know many instances that it never calls.
-	latency atomic.Pointer[[buckets]atomic.Uint32]
+	latency atomic.Pointer[[latencyBuckets]atomic.Uint32]
 }
 
-// Record adds a request attempt's time to first byte (latency) and total duration (busy). Values that
-// are not positive are ignored; latency must be zero unless the attempt succeeded.
-func (r *Recorder) Record(latency, busy time.Duration) {
-	if busy > 0 {
-		r.busyMicros.Add(uint64(min(busy, maxBusy).Microseconds()))
+// Record adds a request attempt's time to first byte and total duration. It ignores values that are
+// not positive. For a failed attempt, timeToFirstByte must be zero.
+func (r *Recorder) Record(timeToFirstByte, duration time.Duration) {
+	if duration > 0 {
+		r.busyMicros.Add(uint64(min(duration, maxBusy).Microseconds()))
 	}
-	if latency <= 0 {
+	if timeToFirstByte <= 0 {
 		return
 	}
 	if r.latency.Load() == nil {
-		r.latency.CompareAndSwap(nil, new([buckets]atomic.Uint32))
+		r.latency.CompareAndSwap(nil, new([latencyBuckets]atomic.Uint32))
 	}
-	i, _ := slices.BinarySearch(bounds[:buckets-1], latency)
+	i, _ := slices.BinarySearch(bucketBounds[:latencyBuckets-1], timeToFirstByte)
 	r.latency.Load()[i].Add(1)
 }
 
@@ -129,7 +130,7 @@ func (r *Recorder) Flush() (busyMicros uint64, latency Histogram) {
 	if counts := r.latency.Load(); counts != nil {
 		for i := range counts {
 			if counts[i].Load() > 0 {
-				latency = append(latency, uint64(counts[i].Swap(0))*buckets+uint64(i))
+				latency = append(latency, uint64(counts[i].Swap(0))*latencyBuckets+uint64(i))
 			}
 		}
 	}

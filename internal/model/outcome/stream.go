@@ -2,44 +2,45 @@ package outcome
 
 // Stream is the state of a connection on which a client reports request results to a relay or server.
 type Stream struct {
-	identity string
-	hash     uint64 // of identity
-	last     uint64 // highest batch sequence number seen
-	limiter  batchLimiter
-	from     origin // the reporter's zone and revision
+	identity     string
+	hash         uint64 // of identity
+	lastSequence uint64 // highest batch number seen
+	limiter      batchLimiter
+	caller       callerLabels // the client's zone and revision
 }
 
 // SetCaller sets the reporter's zone and revision for subsequent batches.
-func (t *Stream) SetCaller(c Caller) { t.from.set(c) }
+func (t *Stream) SetCaller(c Caller) { t.caller.set(c) }
 
 // NewStream returns the state for a new connection with the given identity.
 func NewStream(identity string) *Stream {
-	return &Stream{identity: identity, hash: reporterHash(identity)}
+	return &Stream{identity: identity, hash: stableHash(identity)}
 }
 
-// Admit reports whether to accept a batch, given its sequence number, row count and the current
-// second. It counts the rows of rejected batches, and invalid caller names, in discarded.
-func (t *Stream) Admit(number uint64, rows int, now int64, discarded map[Reason]uint64) bool {
+// Admit reports whether to accept a batch of request results. It rejects batches that are too large,
+// repeated or too frequent, and adds batchSize to discarded. It also counts invalid zone and revision
+// names there.
+func (t *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map[DiscardReason]uint64) bool {
 	switch {
-	case rows > MaxRows:
-		discarded[TooLarge] += uint64(rows)
+	case batchSize > MaxRows:
+		discarded[TooLarge] += uint64(batchSize)
 		return false
-	case number <= t.last:
-		discarded[Repeated] += uint64(rows)
-		return false
-	}
-	t.last = number
-	if !t.limiter.allow(now) {
-		discarded[TooMany] += uint64(rows)
+	case sequence <= t.lastSequence:
+		discarded[Repeated] += uint64(batchSize)
 		return false
 	}
-	if t.from.invalid > 0 {
-		discarded[Misnamed] += t.from.invalid
+	t.lastSequence = sequence
+	if !t.limiter.allow(tick) {
+		discarded[TooMany] += uint64(batchSize)
+		return false
+	}
+	if t.caller.invalid > 0 {
+		discarded[Misnamed] += t.caller.invalid
 	}
 	return true
 }
 
-// batchLimiter limits a client's reports per second, so that it cannot bypass [Cap] by sending more.
+// batchLimiter limits the number of reports that a client may send per second.
 type batchLimiter struct {
 	tick  int64
 	count int
@@ -49,7 +50,7 @@ type batchLimiter struct {
 // two reporting intervals that arrive in the same second, each split into two batches.
 const MaxBatches = 4
 
-// allow counts a batch received in the second tick, and reports whether it is within [MaxBatches].
+// allow counts a batch, and reports whether at most [MaxBatches] have arrived during this tick.
 func (b *batchLimiter) allow(tick int64) bool {
 	if b.tick != tick {
 		*b = batchLimiter{tick: tick}
@@ -58,61 +59,60 @@ func (b *batchLimiter) allow(tick int64) bool {
 	return b.count <= MaxBatches
 }
 
-// reporterHash hashes a client identity with FNV-1a, so that the result is the same on all machines.
-func reporterHash(identity string) uint64 {
+// stableHash hashes text with FNV-1a, so that the result is the same on all machines.
+func stableHash(text string) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037)
-	for i := range len(identity) {
-		h = (h ^ uint64(identity[i])) * prime
+	for i := range len(text) {
+		h = (h ^ uint64(text[i])) * prime
 	}
-	return h ^ h>>32 // the sketch reads the low bits
+	return h ^ h>>32 // ClientSet uses the low bits
 }
 
-// Compare returns the Outcomes of a client's n requests to one instance, judged against its failure
-// rate at other instances. refused means that a connection was refused. all is the client's total for
-// the service, including these requests. It must cover the same second, or a fault that hits every
-// instance would make each look worse than the rest.
-func (t *Stream) Compare(all Counts, n, failed uint32, refused bool) (x Outcomes) {
+// CompareWithPeers converts a client's request counts for one instance to Outcomes. It fills in how
+// many failures to expect, given the client's failure rate at other instances. serviceTotal counts
+// the client's requests to all instances, during the same second as these requests.
+func (t *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, connRefused bool) (x Outcomes) {
 	reporter := t.hash
-	x.OK, x.Failed, x.Reporters = n-failed, failed, x.Reporters.With(reporter)
-	if refused {
+	x.OK, x.Failed, x.Reporters = requests-failed, failed, x.Reporters.With(reporter)
+	if connRefused {
 		x.Refused = x.Refused.With(reporter)
 	}
-	others := all.Results - uint64(n)
+	others := serviceTotal.Results - uint64(requests)
 	if others == 0 {
 		if failed > 0 {
 			x.Failing = x.Failing.With(reporter)
 		}
 		return x
 	}
-	rate := (all.Failed - uint64(failed)) * 1000 / others
-	x.Compared, x.Expected = n, uint64(n)*rate
-	if uint64(failed)*1000 > uint64(n)*(rate+failingMargin) {
+	rate := (serviceTotal.Failed - uint64(failed)) * 1000 / others
+	x.Compared, x.Expected = requests, uint64(requests)*rate
+	if uint64(failed)*1000 > uint64(requests)*(rate+failingMargin) {
 		x.Failing = x.Failing.With(reporter)
 	}
 	return x
 }
 
-// Record adds the client's results x to an instance's totals in row, naming the client as the source
-// of any failures. If the client has a zone or revision, and at least half of its requests to the
-// service (all) failed, x is added to breakdown instead.
-func (t *Stream) Record(row *Outcomes, breakdown *[Dimensions]Breakdown, all Counts, x Outcomes) {
-	if x.Failed > 0 {
-		x.Sources = Sources{{Identity: t.identity, Sample: x.Sample()}}
+// Record adds the client's results to one of an instance's two totals. It uses failingClients if at
+// least half of serviceTotal, the client's requests to all instances, failed. Keeping those apart
+// shows whether the client's own zone or revision is at fault.
+func (t *Stream) Record(healthyClients *Outcomes, failingClients *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
+	if results.Failed > 0 {
+		results.Sources = FailuresByClient{{Identity: t.identity, Sample: results.Sample()}}
 	}
-	if !t.from.labeled() || !all.mostlyFailed() {
-		Join(row, x)
+	if !t.caller.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
+		Accumulate(healthyClients, results)
 		return
 	}
-	for k := range Dimensions {
-		breakdown[k].Add(t.from.labels[k], x)
+	for k := range NumDimensions {
+		failingClients[k].Add(t.caller.labels[k], results)
 	}
 }
 
-// Tally labels f, the client's request totals for a service, with its zone or revision, as k selects.
-func (t *Stream) Tally(k Dimension, f Counts) Tally {
-	out := Tally{Caller: t.from.labels[k], Results: f.Results, Failed: f.Failed, Reporters: Sketch(0).With(t.hash)}
-	if f.mostlyFailed() {
+// NewTally returns the client's request totals for a service, labeled with its zone or revision.
+func (t *Stream) NewTally(groupBy Dimension, serviceTotal Counts) Tally {
+	out := Tally{Caller: t.caller.labels[groupBy], Results: serviceTotal.Results, Failed: serviceTotal.Failed, Reporters: ClientSet(0).With(t.hash)}
+	if serviceTotal.mostlyFailed() {
 		out.Failing = out.Reporters
 	}
 	return out

@@ -10,20 +10,20 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Cache is a client's route state: the table received, the table being served, and the reasons for
-// any difference. It is immutable, and a nil Cache is empty.
+// Cache holds the route table that a client received and the one that it serves. It is immutable, and
+// a nil Cache is empty. Updates follow these rules:
 //
-//   - For one control-plane store, versions and epochs never decrease.
-//   - A recreated or restored store must send a full table over an authenticated stream.
-//   - Only an explicit deletion removes a route. One that is merely absent (an orphan) stays served.
-//   - If a route is rejected, its predecessor is served and the rest of the table is applied.
-//   - Routes kept in these two ways lose the host names that another service now claims.
+//   - Within one store incarnation, versions and epochs never decrease.
+//   - A new incarnation must send a full table over an authenticated stream.
+//   - Only a tombstone removes a route. A route that is merely absent is served as an "orphan".
+//   - If a route is invalid, the service's previous route is served. Other routes still apply.
+//   - An old route that is still served loses any host name that another service claims.
 type Cache struct {
 	received *Table
 	serving  *Table
-	rejected map[string]string       // reason, keyed by service
-	orphaned map[string]view.Version // last version that listed each service
-	marks    fence.Marks
+	rejected map[string]string       // validation error, by service
+	orphaned map[string]view.Version // last table version that listed each orphan
+	marks    fence.HighestEpochs     // highest epoch and version accepted per incarnation
 }
 
 // Received returns the table as sent, including rejected routes. Clients acknowledge its version and
@@ -35,8 +35,8 @@ func (c *Cache) Received() *Table {
 	return c.received
 }
 
-// Serving returns the table to use for routing: the received table, plus the previous route of each
-// service whose new route is invalid or is missing without a deletion. Both have the same version.
+// Serving returns the table to use for routing. It equals the received table, except that a service
+// keeps its previous route if the new one is invalid or missing.
 func (c *Cache) Serving() *Table {
 	if c == nil {
 		return nil
@@ -49,9 +49,9 @@ func (c *Cache) Epoch() view.Epoch {
 	return c.highWaterMarks().Last()
 }
 
-// EpochOf returns the highest leader epoch accepted from the store with the given ID, or zero.
+// EpochOf returns the highest leader epoch accepted from a store incarnation, or zero.
 func (c *Cache) EpochOf(incarnation string) view.Epoch {
-	if m := c.mark(incarnation); m != nil {
+	if m := c.highWaterMarks().Find(incarnation); m != nil {
 		return m.Epoch
 	}
 	return view.Epoch{}
@@ -68,8 +68,8 @@ func (c *Cache) Orphaned() []string {
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
 const ReasonOrphaned = "orphaned: "
 
-// NackReasons returns, by service, why the served route differs from the received table: it was
-// rejected, or is missing without a deletion. The map is a copy, or nil if there are no entries.
+// NackReasons explains, by service, why the served route differs from the received one. The map is a
+// copy, or nil if no route differs.
 func (c *Cache) NackReasons() map[string]string {
 	if c == nil || len(c.rejected)+len(c.orphaned) == 0 {
 		return nil
@@ -82,15 +82,13 @@ func (c *Cache) NackReasons() map[string]string {
 	return out
 }
 
-func (c *Cache) highWaterMarks() fence.Marks {
+// highWaterMarks returns the highest epoch and table version accepted from each store incarnation.
+func (c *Cache) highWaterMarks() fence.HighestEpochs {
 	if c == nil {
 		return nil
 	}
 	return c.marks
 }
-
-// mark returns the highest leader epoch and table version accepted from the given store, or nil.
-func (c *Cache) mark(incarnation string) *fence.Mark { return c.highWaterMarks().Find(incarnation) }
 
 // ApplyOptions controls which updates a Cache accepts.
 type ApplyOptions struct {
@@ -102,16 +100,16 @@ type ApplyOptions struct {
 
 // ApplyResult describes the effects of an update that a client should report.
 type ApplyResult struct {
-	// NewIncarnation is true if the sender's store has a different ID than the last one seen.
+	// NewIncarnation is true if the update came from a different store than the previous update.
 	NewIncarnation bool
 	// Orphaned lists, sorted, the services newly missing from the table but still served from cache.
 	Orphaned []string
 }
 
-// ObserveEpoch checks and records the epoch that a leader announces. On error it returns c unchanged;
-// see [fence.Marks.ObserveEpoch].
-func (c *Cache) ObserveEpoch(e view.Epoch, r ApplyOptions) (*Cache, ApplyResult, error) {
-	marks, foreign, err := c.highWaterMarks().ObserveEpoch(e, r.Authenticated)
+// ObserveEpoch returns a cache that has recorded the epoch that a leader announced. It returns c and
+// an error if that leader must be ignored, for example because a newer one has been seen.
+func (c *Cache) ObserveEpoch(e view.Epoch, opts ApplyOptions) (*Cache, ApplyResult, error) {
+	marks, foreign, err := c.highWaterMarks().ObserveEpoch(e, opts.Authenticated)
 	if err != nil || c.Epoch() == e {
 		return c, ApplyResult{}, err
 	}
@@ -123,15 +121,15 @@ func (c *Cache) ObserveEpoch(e view.Epoch, r ApplyOptions) (*Cache, ApplyResult,
 // Apply returns the cache that results from d, following the rules on [Cache]. On error it returns c
 // unchanged. The client should request a full table after ErrBase or ErrDigest, and disconnect after
 // any other error.
-func (c *Cache) Apply(d Delta, r ApplyOptions) (*Cache, ApplyResult, error) {
+func (c *Cache) Apply(d Delta, opts ApplyOptions) (*Cache, ApplyResult, error) {
 	if err := validateDelta(d); err != nil {
 		return c, ApplyResult{}, err
 	}
-	foreign, err := c.highWaterMarks().Check(d.Epoch, r.Authenticated)
+	foreign, err := c.highWaterMarks().Check(d.Epoch, opts.Authenticated)
 	if err != nil {
 		return c, ApplyResult{}, err
 	}
-	if m := c.mark(d.To.Incarnation); m != nil && d.To.Compare(m.Version) == view.Older {
+	if m := c.highWaterMarks().Find(d.To.Incarnation); m != nil && d.To.Compare(m.Version) == view.Older {
 		return c, ApplyResult{}, fmt.Errorf("cannot apply route table %s: %w (%s)", d.To, fence.ErrOlderVersion, m.Version)
 	}
 	received, err := c.Received().Apply(d)
@@ -140,8 +138,8 @@ func (c *Cache) Apply(d Delta, r ApplyOptions) (*Cache, ApplyResult, error) {
 	}
 	next := c.clone()
 	next.received = received
-	next.marks = c.highWaterMarks().With(fence.Mark{Epoch: d.Epoch, Version: d.To})
-	return next, ApplyResult{NewIncarnation: foreign, Orphaned: next.updateServing(d, c, r.Validate)}, nil
+	next.marks = c.highWaterMarks().With(fence.HighestEpoch{Epoch: d.Epoch, Version: d.To})
+	return next, ApplyResult{NewIncarnation: foreign, Orphaned: next.updateServing(d, c, opts.Validate)}, nil
 }
 
 func (c *Cache) clone() *Cache {
@@ -164,23 +162,23 @@ func validateDelta(d Delta) error {
 	return nil
 }
 
-// updateServing rebuilds the table used for routing after d. It returns the services that have just
-// disappeared from the received table without being deleted, whose old routes stay in use.
-func (c *Cache) updateServing(d Delta, before *Cache, validate func(Route) error) []string {
+// updateServing rebuilds c's serving table by applying d to oldCache's. It returns the services that
+// d removed without a tombstone; their old routes stay in use.
+func (c *Cache) updateServing(d Delta, oldCache *Cache, validate func(Route) error) []string {
 	s := servingBuilder{
-		editor:   edit(before.Serving()),
-		rejected: maps.Clone(c.rejected),
-		orphaned: maps.Clone(c.orphaned),
+		tableEditor: newEditor(oldCache.Serving()),
+		rejected:    maps.Clone(c.rejected),
+		orphaned:    maps.Clone(c.orphaned),
 	}
 	for _, r := range d.Changed {
 		s.add(c.received.entry(r.Service), validate)
 	}
 	gone := d.Dropped
 	if d.Full() {
-		gone = before.Serving().missingFrom(c.received)
+		gone = oldCache.Serving().missingFrom(c.received)
 		s.pruneRejections(c.received)
 	}
-	orphans := s.dropOrOrphan(gone, before.Received())
+	orphans := s.dropOrOrphan(gone, oldCache.Received())
 	s.releaseClaimedHosts(d.Changed)
 	c.serving, c.rejected, c.orphaned = s.build(d.To, d.Epoch), s.rejected, s.orphaned
 	return orphans

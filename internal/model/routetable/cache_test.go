@@ -246,7 +246,7 @@ func TestCache_VersionNeverDecreases(t *testing.T) {
 				w.epoch.Number++
 			}
 			now := w.table()
-			past = append(past, now.FullDelta(), now.DeltaFrom(last), now.Delta(last.Version, true))
+			past = append(past, now.FullDelta(), now.DeltaFrom(last), now.DeltaSince(last.Version, true))
 			last = now
 			d := rapid.SampledFrom(past).Draw(t, "delivered")
 			next, _, err := h.Apply(d, routetable.ApplyOptions{Authenticated: rapid.Bool().Draw(t, "authenticated")})

@@ -17,7 +17,8 @@ type Delta struct {
 	Epoch view.Epoch
 	// Changed lists new and modified routes, including deletion markers (tombstones).
 	Changed []Route
-	// Dropped lists the services whose tombstones every known gateway has persisted.
+	// Dropped lists deleted services whose tombstones can go, because every known gateway has persisted
+	// them.
 	Dropped []string
 	// Digest is the digest of the resulting table.
 	Digest viewdiff.Digest
@@ -36,7 +37,7 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 	if d.Full() {
 		from = nil
 	}
-	b := edit(from)
+	b := newEditor(from)
 	for _, r := range d.Changed {
 		e := &entry{route: r, digest: DigestOf(r)}
 		if existing := t.entry(r.Service); existing != nil && existing.digest == e.digest {
@@ -53,13 +54,12 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 	return b.build(d.To, d.Epoch), nil
 }
 
-// Delta returns the changes that bring a client from version base up to t. known says whether this
-// control plane published base. The result is the full table if base is unknown, zero, from another
-// store, newer than t, or older than the retained history (t.Floor).
-func (t *Table) Delta(base view.Version, known bool) Delta {
+// DeltaSince returns the changes that bring a client from version base up to t, or the full table if
+// they cannot be determined. basePublished is whether this control plane published base.
+func (t *Table) DeltaSince(base view.Version, basePublished bool) Delta {
 	order := base.Compare(t.Version)
-	if !known || base.IsZero() || order == view.Incomparable || order == view.Newer ||
-		base.Counter < t.Floor || base.Counter > t.Version.Counter {
+	if !basePublished || base.IsZero() || order == view.Incomparable || order == view.Newer ||
+		base.Counter < t.MinDeltaBase || base.Counter > t.Version.Counter {
 		return t.FullDelta()
 	}
 	d := t.emptyDelta(base)
@@ -79,39 +79,39 @@ func (t *Table) FullDelta() Delta {
 	return d
 }
 
-// DeltaFrom returns the exact delta from old to t, including dropped services. It returns a full
-// table if old is nil or comes from a different store, for example from before a restore.
-func (t *Table) DeltaFrom(old *Table) Delta {
-	if old == nil || old.Version.IsZero() || old.Version.Compare(t.Version) == view.Incomparable {
+// DeltaFrom returns the exact delta from oldTable to t, including dropped services. It returns a full
+// table if oldTable is nil or from another store incarnation.
+func (t *Table) DeltaFrom(oldTable *Table) Delta {
+	if oldTable == nil || oldTable.Version.IsZero() || oldTable.Version.Compare(t.Version) == view.Incomparable {
 		return t.FullDelta()
 	}
-	d := t.emptyDelta(old.Version)
-	d.Changed, d.Dropped = t.Diff(old)
+	d := t.emptyDelta(oldTable.Version)
+	d.Changed, d.Dropped = t.Diff(oldTable)
 	return d
 }
 
-// Diff compares content, ignoring versions. It returns the routes added or modified since old and the
-// services dropped, both sorted by service. Either table may be nil. Shared shards are skipped.
-func (t *Table) Diff(old *Table) (changed []Route, dropped []string) {
+// Diff returns the routes added or modified since oldTable, and the services dropped. Both results
+// are sorted by service. Either table may be nil.
+func (t *Table) Diff(oldTable *Table) (changed []Route, dropped []string) {
 	if t == nil {
 		t = &Table{}
 	}
-	if old == nil {
-		old = &Table{}
+	if oldTable == nil {
+		oldTable = &Table{}
 	}
-	if t.Digest == old.Digest {
+	if t.Digest == oldTable.Digest {
 		return nil, nil
 	}
 	for i := range t.shards {
-		if t.shards[i] == old.shards[i] {
+		if t.shards[i] == oldTable.shards[i] {
 			continue
 		}
-		for name, e := range t.shards[i].all() {
-			if existing := old.shards[i].get(name); existing == nil || existing.digest != e.digest {
+		for name, e := range t.shards[i].entriesOrNil() {
+			if existing := oldTable.shards[i].get(name); existing == nil || existing.digest != e.digest {
 				changed = append(changed, e.route)
 			}
 		}
-		for name := range old.shards[i].all() {
+		for name := range oldTable.shards[i].entriesOrNil() {
 			if t.shards[i].get(name) == nil {
 				dropped = append(dropped, name)
 			}

@@ -45,7 +45,7 @@ func (w *publisher) table() *routetable.Table {
 		routes = append(routes, r)
 	}
 	t := routetable.NewTable(view.Version{Incarnation: w.epoch.Incarnation, Epoch: w.epoch.Number, Counter: w.counter}, w.epoch, routes)
-	t.Floor = w.floor
+	t.MinDeltaBase = w.floor
 	return t
 }
 

@@ -14,8 +14,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// SamePlan reports whether two routes direct traffic identically, ignoring Sequence and Revoked.
-func SamePlan(a, b Route) bool {
+// SameRouting reports whether two routes direct traffic identically. It ignores their Sequence and
+// Revoked fields.
+func SameRouting(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, sameSplit)
 }
@@ -25,9 +26,9 @@ func sameSplit(a, b Split) bool {
 		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
 }
 
-// DigestOf returns the digest of one route. The field numbers are those of common.proto.
+// DigestOf returns a hash of the route's content.
 func DigestOf(r Route) viewdiff.Digest {
-	buf := make(canonical.Message, 0, 256)
+	buf := make(canonical.Message, 0, 256) // the field numbers below match common.proto
 	m := make(canonical.Message, 0, 512).
 		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
 	for _, s := range r.Splits {
@@ -57,32 +58,33 @@ type Route struct {
 	// by tag. Without splits, requests receive a 503.
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
-	// Revoked lists the replicas (slots) that must no longer receive requests.
+	// Revoked lists the slots that must no longer receive requests.
 	Revoked      []SlotRange    `json:"revoked,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Split sends a share of a service's requests to one queue, which the allowed revisions serve.
+// Split sends a percentage of a service's requests to one request group.
 type Split struct {
+	// Revision is the revision that the percentage was assigned to.
 	Revision string `json:"revision"`
 	// Percent is 0 to 100. A split with 0 is reachable only by tag.
 	Percent int `json:"percent"`
-	// Group names the gateway queue that the requests wait in.
+	// Group names the request group in which the requests are queued.
 	Group string `json:"group"`
-	// Allowed lists the revisions whose instances may serve the group. It is never empty.
+	// Allowed lists all revisions whose instances may serve these requests. It is never empty.
 	Allowed []string `json:"allowed"`
-	// RevisionUIDs holds the UID of each revision in Allowed, because names are reused when a service
-	// is recreated. It is empty if there is no readable revision record; the name then suffices.
+	// RevisionUIDs holds the UID of each revision in Allowed, because a recreated service reuses
+	// revision names. If it is empty, revisions match by name alone.
 	RevisionUIDs []string `json:"revisionUIDs,omitempty"`
-	// Tag, if set, routes requests for TAG---HOST to this split.
+	// Tag, if set, gives the split its own host name, of the form TAG---HOST.
 	Tag string `json:"tag,omitempty"`
-	// Hold queues all requests, regardless of Allowed, during a handover between revisions that cannot
-	// run concurrently.
+	// Hold keeps all requests queued. It is set during a handover between revisions that cannot run
+	// concurrently.
 	Hold         bool           `json:"hold,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Allows reports whether the revision with this name and UID may serve s's requests, ignoring Hold.
+// Allows reports whether s.Allowed includes the revision with this name and UID.
 func (s Split) Allows(revision, uid string) bool {
 	for i, name := range s.Allowed {
 		if name == revision && (i >= len(s.RevisionUIDs) || s.RevisionUIDs[i] == uid) {
@@ -94,7 +96,7 @@ func (s Split) Allows(revision, uid string) bool {
 
 // Limits bounds a route's queue length and timeouts. Zero fields select the defaults.
 type Limits struct {
-	// MaxWaiting limits the queued requests per group. The default is 1,000.
+	// MaxWaiting limits the queued requests per request group. The default is 1,000.
 	MaxWaiting int `json:"maxWaiting,omitempty"`
 	// FirstByte limits the time to the first response byte, including queueing. The default is 60s.
 	FirstByte time.Duration `json:"firstByte,omitempty"`
@@ -105,11 +107,11 @@ type Limits struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Defaults of Limits.
+// Defaults for the zero fields of a route's Limits.
 const (
-	DefaultMaxWaiting = 1000
-	DefaultFirstByte  = 60 * time.Second
-	DefaultDrain      = 30 * time.Second
+	DefaultMaxQueuedRequests = 1000
+	DefaultFirstByteTimeout  = 60 * time.Second
+	DefaultDrainTimeout      = 30 * time.Second
 )
 
 // Shares returns the traffic share of each split, in order, or nil if there are none.
@@ -120,7 +122,7 @@ func (r Route) Shares() (shares []view.Share) {
 	return shares
 }
 
-// SlotRange selects a revision's numbered replicas (slots) with Start <= index < End.
+// SlotRange selects a revision's slots with Start <= index < End.
 type SlotRange struct {
 	Revision     string         `json:"revision"`
 	Start        int            `json:"start"`
@@ -138,9 +140,9 @@ func SlotIndex(revision, slot string) (index int, ok bool) {
 	return index, err == nil
 }
 
-// Revokes reports whether the route forbids requests to a replica (slot) because the control plane
-// has cancelled its assignment to a host.
-func (r Route) Revokes(slot string) bool {
+// IsRevoked reports whether the route forbids requests to a slot. A slot is revoked when the control
+// plane cancels its assignment to a host.
+func (r Route) IsRevoked(slot string) bool {
 	return slices.ContainsFunc(r.Revoked, func(s SlotRange) bool {
 		index, ok := SlotIndex(s.Revision, slot)
 		return ok && s.Start <= index && index < s.End
@@ -171,7 +173,7 @@ func (r Route) Validate() error {
 	sum := 0
 	tags := map[string]bool{}
 	for _, s := range r.Splits {
-		if err := s.check(); err != nil {
+		if err := s.validate(); err != nil {
 			return err
 		}
 		if s.Tag != "" && tags[s.Tag] {
@@ -189,7 +191,7 @@ func (r Route) Validate() error {
 	return nil
 }
 
-func (s Split) check() error {
+func (s Split) validate() error {
 	switch {
 	case s.Percent < 0 || s.Percent > 100:
 		return fmt.Errorf("traffic percentage %d is not between 0 and 100", s.Percent)

@@ -8,11 +8,12 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// servingBuilder builds the table used for routing, keeping old routes for invalid or missing ones.
+// servingBuilder builds the table that a client routes with. A service keeps its previous route if
+// the received one is invalid or missing.
 type servingBuilder struct {
-	*editor
-	rejected map[string]string       // reason, keyed by service
-	orphaned map[string]view.Version // last version that listed each service
+	*tableEditor
+	rejected map[string]string       // validation error, by service
+	orphaned map[string]view.Version // last table version that listed each missing service
 }
 
 // add serves a received route if it is valid. Otherwise the service keeps its previous route.
@@ -33,14 +34,16 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	s.put(e)
 }
 
-func validateRoute(r Route, validate func(Route) error) error {
+// validateRoute checks that r names a service. Unless r is a tombstone, it also runs extraCheck,
+// which may be nil.
+func validateRoute(r Route, extraCheck func(Route) error) error {
 	switch {
 	case r.Service == "":
 		return errors.New("route has no service name")
-	case r.Deleted || validate == nil:
+	case r.Deleted || extraCheck == nil:
 		return nil
 	}
-	return validate(r)
+	return extraCheck(r)
 }
 
 // pruneRejections forgets the route validation errors of services that are not in the received table.
@@ -48,12 +51,12 @@ func (s *servingBuilder) pruneRejections(received *Table) {
 	maps.DeleteFunc(s.rejected, func(service string, _ string) bool { return received.entry(service) == nil })
 }
 
-// dropOrOrphan handles the services in gone, which the previous table (last) listed but the new one
-// does not. Explicitly deleted services are dropped. The others become orphans, whose old routes stay
-// in use. It returns the new orphans, sorted.
-func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
+// dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
+// dropped. Any other becomes an orphan, which keeps its old route. It returns the new orphans,
+// sorted.
+func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table) []string {
 	var orphans []string
-	for _, service := range gone {
+	for _, service := range services {
 		delete(s.rejected, service)
 		existing := s.t.entry(service)
 		if existing == nil {
@@ -69,44 +72,43 @@ func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
 		if s.orphaned == nil {
 			s.orphaned = map[string]view.Version{}
 		}
-		s.orphaned[service] = last.Version
+		s.orphaned[service] = oldTable.Version
 		orphans = append(orphans, service)
 	}
 	slices.Sort(orphans)
 	return orphans
 }
 
-// releaseClaimedHosts keeps each host name mapped to one service. If a changed route uses a name, the
-// name is removed from any old route that is still served in place of an invalid or missing one.
-func (s *servingBuilder) releaseClaimedHosts(changed []Route) {
+// releaseClaimedHosts removes the host names of changedRoutes from the outdated routes that are still
+// being served. This keeps each host name mapped to one service.
+func (s *servingBuilder) releaseClaimedHosts(changedRoutes []Route) {
 	if len(s.rejected)+len(s.orphaned) == 0 {
 		return
 	}
-	claimed := map[string]string{} // service by host name
-	for _, r := range changed {
+	serviceByHost := map[string]string{} // service by host name
+	for _, r := range changedRoutes {
 		if _, rejected := s.rejected[r.Service]; rejected {
 			continue
 		}
 		for _, h := range r.Hosts {
-			claimed[h] = r.Service
+			serviceByHost[h] = r.Service
 		}
 	}
 	for service := range s.rejected {
-		s.removeHosts(service, claimed)
+		s.removeHosts(service, serviceByHost)
 	}
 	for service := range s.orphaned {
-		s.removeHosts(service, claimed)
+		s.removeHosts(service, serviceByHost)
 	}
 }
 
 // removeHosts strips from a service's route the host names that now belong to another service.
-// claimed maps each host name to its owner.
-func (s *servingBuilder) removeHosts(service string, claimed map[string]string) {
+func (s *servingBuilder) removeHosts(service string, serviceByHost map[string]string) {
 	existing := s.t.entry(service)
 	if existing == nil {
 		return
 	}
-	claimedByOther := func(h string) bool { owner, ok := claimed[h]; return ok && owner != service }
+	claimedByOther := func(h string) bool { owner, ok := serviceByHost[h]; return ok && owner != service }
 	if !slices.ContainsFunc(existing.route.Hosts, claimedByOther) {
 		return
 	}
@@ -122,7 +124,7 @@ func (t *Table) missingFrom(other *Table) []string {
 	}
 	var out []string
 	for i := range t.shards {
-		for name := range t.shards[i].all() {
+		for name := range t.shards[i].entriesOrNil() {
 			if other.shards[i].get(name) == nil {
 				out = append(out, name)
 			}

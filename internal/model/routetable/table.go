@@ -14,19 +14,19 @@ import (
 // Table is an immutable set of all published routes. Successive tables share unchanged data.
 type Table struct {
 	Version view.Version
-	// Epoch identifies the sending leader. Its nonce distinguishes leaders with the same number.
+	// Epoch identifies the leader that sent the table.
 	Epoch  view.Epoch
 	Digest viewdiff.Digest
-	// Floor is the oldest version counter from which a delta can be built, because records of earlier
-	// deletions may have been discarded. It is zero if none were.
-	Floor uint64
+	// MinDeltaBase is the oldest version counter from which a delta can be built. Tombstones older than
+	// that may have been discarded.
+	MinDeltaBase uint64
 
 	shards [shardCount]*shard // nil if empty
 	count  int
 }
 
-// A change copies one shard of the table and the list of shards, so that its
-// cost hardly grows with the number of services.
+// shardCount is the number of partitions in a route table. An update copies only the shards that it
+// changes, so its cost hardly grows with the number of services.
 const shardCount = 256
 
 // shard is an immutable partition of the routes, shared between tables.
@@ -41,7 +41,7 @@ func (s *shard) get(service string) *entry {
 	return s.entries[service]
 }
 
-func (s *shard) all() map[string]*entry {
+func (s *shard) entriesOrNil() map[string]*entry {
 	if s == nil {
 		return nil
 	}
@@ -57,7 +57,7 @@ type entry struct {
 // NewTable builds a table from routes. If a service appears twice, the last route wins. The routes'
 // slices must not be modified afterwards.
 func NewTable(v view.Version, e view.Epoch, routes []Route) *Table {
-	b := edit(nil)
+	b := newEditor(nil)
 	for _, r := range routes {
 		b.put(&entry{route: r, digest: DigestOf(r)})
 	}
@@ -86,7 +86,7 @@ func (t *Table) Routes() []Route {
 	}
 	out := make([]Route, 0, t.count)
 	for i := range t.shards {
-		for _, e := range t.shards[i].all() {
+		for _, e := range t.shards[i].entriesOrNil() {
 			out = append(out, e.route)
 		}
 	}
@@ -113,26 +113,26 @@ func shardOf(service string) int {
 	return int((h ^ h>>8 ^ h>>16 ^ h>>24) % shardCount)
 }
 
-// editor builds a table from an earlier one; it copies a shard when it first changes it.
-type editor struct {
+// tableEditor builds a table from an earlier one; it copies a shard when it first changes it.
+type tableEditor struct {
 	t     Table
 	owned [shardCount]bool // shards already copied, and so safe to modify
 }
 
-// edit returns a copy-on-write editor of from, which may be nil.
-func edit(from *Table) *editor {
-	b := &editor{}
-	if from != nil {
-		b.t = *from
+// newEditor returns a copy-on-write editor that starts from base, which may be nil.
+func newEditor(base *Table) *tableEditor {
+	b := &tableEditor{}
+	if base != nil {
+		b.t = *base
 	}
 	return b
 }
 
 // mutableShard returns the entries of shard i, copying them on first use.
-func (b *editor) mutableShard(i int) map[string]*entry {
+func (b *tableEditor) mutableShard(i int) map[string]*entry {
 	if !b.owned[i] {
 		b.owned[i] = true
-		entries := maps.Clone(b.t.shards[i].all())
+		entries := maps.Clone(b.t.shards[i].entriesOrNil())
 		if entries == nil {
 			entries = map[string]*entry{}
 		}
@@ -141,7 +141,7 @@ func (b *editor) mutableShard(i int) map[string]*entry {
 	return b.t.shards[i].entries
 }
 
-func (b *editor) put(e *entry) {
+func (b *tableEditor) put(e *entry) {
 	i := shardOf(e.route.Service)
 	old := b.t.shards[i].get(e.route.Service)
 	if old != nil && old.digest == e.digest {
@@ -156,7 +156,7 @@ func (b *editor) put(e *entry) {
 	b.t.Digest = b.t.Digest.Sub(old.digest)
 }
 
-func (b *editor) drop(service string) {
+func (b *tableEditor) drop(service string) {
 	i := shardOf(service)
 	old := b.t.shards[i].get(service)
 	if old == nil {
@@ -167,7 +167,7 @@ func (b *editor) drop(service string) {
 	b.t.count--
 }
 
-func (b *editor) build(v view.Version, e view.Epoch) *Table {
+func (b *tableEditor) build(v view.Version, e view.Epoch) *Table {
 	b.t.Version, b.t.Epoch = v, e
 	return &b.t
 }

@@ -45,7 +45,7 @@ func TestApply_DeltasReproduceFullTable(t *testing.T) {
 			now := w.table()
 			d := now.DeltaFrom(sent)
 			if rapid.Bool().Draw(t, "by sequence") {
-				d = now.Delta(sent.Version, true)
+				d = now.DeltaSince(sent.Version, true)
 			}
 			if existing, err = existing.Apply(d); err != nil {
 				t.Fatal(err)
@@ -152,7 +152,7 @@ func TestDelta_FullIfBaseIsUnusable(t *testing.T) {
 		"current":         {at("i", 1, 5), true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := now.Delta(c.base, c.known).Full(); got != c.full {
+			if got := now.DeltaSince(c.base, c.known).Full(); got != c.full {
 				t.Errorf("full is %v, want %v", got, c.full)
 			}
 		})
@@ -164,7 +164,7 @@ func TestDelta_EmptyIfOnlyEpochChanged(t *testing.T) {
 	w.set(route("a", 1))
 	existing := w.table()
 	w.epoch = view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}
-	for name, d := range map[string]routetable.Delta{"by content": w.table().DeltaFrom(existing), "by sequence": w.table().Delta(existing.Version, true)} {
+	for name, d := range map[string]routetable.Delta{"by content": w.table().DeltaFrom(existing), "by sequence": w.table().DeltaSince(existing.Version, true)} {
 		if d.Full() || len(d.Changed)+len(d.Dropped) != 0 {
 			t.Errorf("%s: sent %+v", name, d)
 		}

@@ -10,28 +10,28 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func published(counter uint64, ids ...string) Published {
+func published(counter uint64, ids ...string) PublishedView {
 	v := &view.Service{Version: view.Version{Incarnation: "i", Epoch: 1, Counter: counter}}
 	for _, id := range ids {
 		v.Endpoints = append(v.Endpoints, view.Endpoint{ID: id, Weight: 1000, Verdict: view.Eligible})
 	}
-	return Published{View: v, At: time.Duration(counter) * time.Second}
+	return PublishedView{View: v, At: time.Duration(counter) * time.Second}
 }
 
 func TestFirstViewWithout_Examples(t *testing.T) {
 	out := published(4, "b")
 	out.View.Endpoints = append([]view.Endpoint{{ID: "a", Verdict: view.Ineligible}}, out.View.Endpoints...)
 	for name, c := range map[string]struct {
-		views []Published // newest first
+		views []PublishedView // newest first
 		ids   []string
 		since uint64 // 0 if there is no such view
 	}{
-		"in the newest view":            {[]Published{published(2, "a"), published(1, "a")}, []string{"a"}, 0},
-		"one of two in the newest view": {[]Published{published(2, "b"), published(1, "a")}, []string{"a", "b"}, 0},
-		"removed in the second view":    {[]Published{published(3), published(2), published(1, "a")}, []string{"a"}, 2},
-		"removed twice":                 {[]Published{published(5), published(4, "a"), published(3), published(2, "a")}, []string{"a"}, 5},
-		"ejected":                       {[]Published{out, published(3, "a")}, []string{"a"}, 4},
-		"in no retained view":           {[]Published{published(3), published(2)}, []string{"a"}, 2},
+		"in the newest view":            {[]PublishedView{published(2, "a"), published(1, "a")}, []string{"a"}, 0},
+		"one of two in the newest view": {[]PublishedView{published(2, "b"), published(1, "a")}, []string{"a", "b"}, 0},
+		"removed in the second view":    {[]PublishedView{published(3), published(2), published(1, "a")}, []string{"a"}, 2},
+		"removed twice":                 {[]PublishedView{published(5), published(4, "a"), published(3), published(2, "a")}, []string{"a"}, 5},
+		"ejected":                       {[]PublishedView{out, published(3, "a")}, []string{"a"}, 4},
+		"in no retained view":           {[]PublishedView{published(3), published(2)}, []string{"a"}, 2},
 		"no view":                       {nil, []string{"a"}, 0},
 	} {
 		since, ok := FirstViewWithout(slices.Values(c.views), c.ids)
@@ -44,7 +44,7 @@ func TestFirstViewWithout_Examples(t *testing.T) {
 // The instance is out of rotation from the returned view onwards, and in rotation in the one before.
 func TestFirstViewWithout_RandomHistories(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var views []Published // oldest first
+		var views []PublishedView // oldest first
 		for i := range rapid.IntRange(1, 12).Draw(t, "views") {
 			var ids []string
 			for _, id := range []string{"a", "b"} {

@@ -13,32 +13,32 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Grace is how long the controller waits for connected callers to acknowledge an instance's removal
-// before stopping it, counted from the removal's publication. What gateways may use is never stopped.
-const Grace = 15 * time.Second
+// AckGracePeriod is how long connected callers have to acknowledge an instance's published removal
+// before it is stopped anyway. It does not apply to gateways, which are always waited for.
+const AckGracePeriod = 15 * time.Second
 
-// MaxExtension limits how long an operation such as a deploy waits beyond Grace for disconnected
-// callers before it stops instances. The limit applies to the sum of all its waits.
-const MaxExtension = 240 * time.Second
+// MaxGraceExtension limits the extra time, beyond AckGracePeriod, that stopping instances waits for
+// disconnected callers. It is a total for one operation, such as a deploy.
+const MaxGraceExtension = 240 * time.Second
 
-// MaxNames limits the length of StaleCallers.Names.
-const MaxNames = 5
+// MaxCallerNames limits the length of StaleCallers.Names.
+const MaxCallerNames = 5
 
-// StaleCallers describes the clients that may still send requests to an instance, because their
-// cached endpoint lists (views) include it. The zero value means that there are none.
+// StaleCallers describes the clients whose cached views still include an instance. The controller
+// waits for them to catch up before it stops the instance. The zero value means that there are none.
 type StaleCallers struct {
-	// Reason is set if the callers cannot be counted, because the current view still lists the instance
-	// or is unknown.
+	// Reason, if set, explains why the callers cannot be counted: the current view is unknown or still
+	// lists the instance.
 	Reason string
-	// Callers is the total count, and Names identifies up to MaxNames of them.
+	// Callers is the total count, and Names identifies up to MaxCallerNames of them.
 	Callers int
 	Names   []string
 	// Scanned is the number of subscribers examined, a measure of the query's cost.
 	Scanned int
-	// Remaining is the maximum time left to wait. It is zero if Reason is a temporary condition.
-	Remaining time.Duration
-	// Extended is true if Grace has passed and the wait continues for callers that are reconnecting.
-	Extended bool
+	// RemainingWait is how much longer the controller may wait. It is zero if Reason is temporary.
+	RemainingWait time.Duration
+	// GraceExtended is true if the wait has outlasted AckGracePeriod because callers are reconnecting.
+	GraceExtended bool
 }
 
 // Empty reports whether it is known that no client can still send requests to the instance.
@@ -49,7 +49,7 @@ func (p *StaleCallers) Add(n int, name func() string) {
 	if n <= 0 {
 		return
 	}
-	if p.Callers += n; len(p.Names) < MaxNames {
+	if p.Callers += n; len(p.Names) < MaxCallerNames {
 		p.Names = append(p.Names, name())
 	}
 }
@@ -63,7 +63,7 @@ func (p StaleCallers) Text() string {
 		return "no callers"
 	}
 	names := strings.Join(p.Names, ", ")
-	if len(p.Names) == MaxNames && p.Callers > MaxNames {
+	if len(p.Names) == MaxCallerNames && p.Callers > MaxCallerNames {
 		names += ", …"
 	}
 	if p.Callers == 1 {
@@ -72,23 +72,23 @@ func (p StaleCallers) Text() string {
 	return fmt.Sprintf("%d callers (%s)", p.Callers, names)
 }
 
-// Published is a service's endpoint list and when it was published, by the publisher's clock.
-type Published struct {
+// PublishedView is a view and the time of its publication, on the publisher's monotonic clock.
+type PublishedView struct {
 	View *view.Service
 	At   time.Duration
 }
 
-// FirstViewWithout finds when the instances stopped receiving traffic. It returns the earliest view
-// (endpoint list) such that neither it nor any later one routes to them. newestFirst is the history,
-// without gaps; anything older is assumed to route to them. ok is false if there is no such view.
-func FirstViewWithout(newestFirst iter.Seq[Published], instances []string) (since Published, ok bool) {
-	for p := range newestFirst {
+// FirstViewWithout returns the view that ended traffic to the given instances. newestFirst is the
+// service's view history, without gaps. ok is false if the history is empty or the newest view still
+// routes to any of the instances.
+func FirstViewWithout(newestFirst iter.Seq[PublishedView], instances []string) (first PublishedView, ok bool) {
+	for p := range newestFirst { // views older than the history are assumed to route to the instances
 		if anyInRotation(p.View, instances) {
-			return since, ok
+			return first, ok
 		}
-		since, ok = p, true
+		first, ok = p, true
 	}
-	return since, ok
+	return first, ok
 }
 
 func anyInRotation(v *view.Service, instances []string) bool {

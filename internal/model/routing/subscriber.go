@@ -7,9 +7,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Describe returns two texts for display: the subscriber's status, and the condition on which
-// rollouts will stop waiting for it to catch up. until is empty if they are not waiting.
-func (s Subscription) Describe() (status, until string) {
+// Describe returns the subscriber's status for display. If rollouts are waiting for the subscriber to
+// catch up, waitCondition describes what will end that wait.
+func (s Subscription) Describe() (status, waitCondition string) {
 	if s.DeniedFor > 0 {
 		return s.describeDenied(), ""
 	}
@@ -28,7 +28,7 @@ func (s Subscription) Describe() (status, until string) {
 	case s.Version.IsZero():
 		status = "no endpoints acknowledged yet"
 	}
-	remaining := (Grace - s.Behind).Round(time.Second)
+	remaining := (AckGracePeriod - s.Behind).Round(time.Second)
 	switch {
 	case s.Current:
 		return status, ""
@@ -52,7 +52,7 @@ func (s Subscription) describeDenied() string {
 	return status + "; does not delay stopping instances"
 }
 
-// Subscription is the last reported state of one client that watches a service's endpoints (view).
+// Subscription is the last reported state of one client that watches a service's view.
 type Subscription struct {
 	Role, Name string
 	// Via is the relay that it subscribes through, or empty for this server.
@@ -75,7 +75,7 @@ type Subscription struct {
 	// DeniedFor is how long the service's policy has denied access, or zero. A denied subscriber
 	// receives no views but may still use its cached one.
 	DeniedFor time.Duration
-	// Outage is the report sent on reconnecting, or nil.
+	// Outage counts the calls that the client made while it was last disconnected. It may be nil.
 	Outage *OutageReport
 }
 
@@ -90,10 +90,10 @@ type Subscriptions struct {
 	// Versions counts subscribers by last acknowledged version, newest first. It excludes those that
 	// have acknowledged none.
 	Versions []VersionCount
-	// Rows lists the subscribers, stale ones first. Omitted counts the rest.
-	Rows    []Subscription
-	Omitted int
-	// UnreachableRelays did not report their subscribers.
+	// Subscribers lists individual clients, stale ones first. Omitted counts those left out.
+	Subscribers []Subscription
+	Omitted     int
+	// UnreachableRelays lists the relays that did not report their subscribers.
 	UnreachableRelays []string
 }
 
@@ -110,9 +110,9 @@ type Subscriber struct {
 	Role, Name, Session, Library string
 	Connected                    bool
 	SinceLastSeen                time.Duration
-	// Views counts its cached endpoint lists, one per service, and Behind the outdated ones.
+	// Views counts the client's cached views, and Behind counts the outdated ones.
 	Views, Behind int
-	// Outage is the report sent on reconnecting, or nil.
+	// Outage counts the calls that the client made while it was last disconnected. It may be nil.
 	Outage *OutageReport
 }
 
@@ -126,7 +126,7 @@ type GatewayState struct {
 	Connected     bool
 	// SinceLastSeen is measured on the leader's monotonic clock.
 	SinceLastSeen time.Duration
-	// Serving and Persisted are the table versions last acknowledged on any connection.
+	// Serving and Persisted are the last reported versions of its active and on-disk route tables.
 	Serving       view.Version
 	Persisted     view.Version
 	ServingDigest string
@@ -153,14 +153,14 @@ type GatewayState struct {
 // SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.
 type SyncState int32
 
-// The values match the API's SyncState enum, which documents them.
+// The values match the API's SyncState enum.
 const (
 	SyncCurrent SyncState = iota + 1
 	SyncBehind
 	SyncDisconnected
-	SyncRejected
-	SyncDenied
-	SyncDrifted
+	SyncRejected // it rejected the published version
+	SyncDenied   // the service's policy denies it access
+	SyncDrifted  // its routes differ from those published under the same version
 )
 
 // State returns whether the subscriber has the latest view and, if not, why.
@@ -176,4 +176,51 @@ func (s Subscription) State() SyncState {
 		return SyncCurrent
 	}
 	return SyncBehind
+}
+
+// OutageReport counts the calls that a client made while it was cut off from endpoint updates.
+type OutageReport struct {
+	Duration                  time.Duration
+	Calls, Failed, Unroutable uint64
+}
+
+// Router describes a client that routes requests to a service: a gateway or a calling application.
+type Router struct {
+	Role, Name string
+	// Via is the relay that it subscribes through, or empty for the control plane.
+	Via string
+	// Serving and Persisted are the versions of a gateway's active and on-disk route tables, or zero if
+	// unknown.
+	Serving, Persisted view.Version
+	// View is the last version of the service's view that the router acknowledged, or zero.
+	View      view.Version
+	Connected bool
+	// SinceLastSeen is zero for a disconnected router that this leader has never seen.
+	SinceLastSeen time.Duration
+	State         SyncState
+	// StatusText describes State for display.
+	StatusText string
+	// MayRoute lists revisions that should get no traffic, but that the router may still use.
+	MayRoute []string
+	// RoutesUnknown is set if its route table is unknown, so that it may route to any revision.
+	RoutesUnknown bool
+	// Outage counts the calls that the router made while it was last disconnected. It may be nil.
+	Outage *OutageReport
+	// StaleUntil is display text for when rollouts will stop waiting for this router to catch up. It is
+	// empty if they are not waiting.
+	StaleUntil string
+}
+
+// Status is a snapshot of the gateways and callers that may route one service's requests.
+type Status struct {
+	Service string
+	// Published is the latest version of the service's endpoint list, or zero.
+	Published view.Version
+	Routers   []Router
+	// Callers counts all connected callers, and Omitted those not listed in Routers.
+	Callers, Omitted int
+	// UnreachableRelays lists the relays that did not report their subscribers.
+	UnreachableRelays []string
+	// Deleting is true if an operator has deleted the service.
+	Deleting bool
 }

@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// Bounds are the inclusive upper bounds of the histogram buckets. An extra bucket counts overflow.
-var Bounds = [...]time.Duration{
+// BucketBounds are the inclusive upper bounds of the histogram buckets. An extra bucket counts overflow.
+var BucketBounds = [...]time.Duration{
 	10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
 	time.Second, 1500 * time.Millisecond, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, 15 * time.Second, 30 * time.Second, time.Minute,
 }
 
 // Histogram counts durations in fixed buckets.
 type Histogram struct {
-	Counts [len(Bounds) + 1]uint64
+	Counts [len(BucketBounds) + 1]uint64
 	Sum    time.Duration
 }
 
 // Add counts a duration n times.
 func (h *Histogram) Add(d time.Duration, n uint64) {
-	i, _ := slices.BinarySearch(Bounds[:], d)
+	i, _ := slices.BinarySearch(BucketBounds[:], d)
 	h.Counts[i] += n
 	h.Sum += d * time.Duration(n)
 }
@@ -40,18 +40,18 @@ func (h *Histogram) Merge(o *Histogram) {
 	h.Sum += o.Sum
 }
 
-// Quantile returns the upper bound of the bucket that contains the given quantile, or zero if h is
-// empty. over is true if the quantile exceeds the last bound.
-func (h *Histogram) Quantile(share float64) (within time.Duration, over bool) {
+// Quantile returns the upper bound of the bucket that contains quantile q (0 to 1), or zero if h is
+// empty. overflow is true if the quantile exceeds the last bound.
+func (h *Histogram) Quantile(q float64) (upperBound time.Duration, overflow bool) {
 	all := h.Count()
 	if all == 0 {
 		return 0, false
 	}
-	need, seen := share*float64(all), uint64(0)
-	for i, b := range Bounds {
+	need, seen := q*float64(all), uint64(0)
+	for i, b := range BucketBounds {
 		if seen += h.Counts[i]; float64(seen) >= need {
 			return b, false
 		}
 	}
-	return Bounds[len(Bounds)-1], true
+	return BucketBounds[len(BucketBounds)-1], true
 }

@@ -12,17 +12,17 @@ const (
 	// MinBatchWindow and MaxBatchWindow bound how long non-urgent endpoint changes are batched.
 	MinBatchWindow = time.Second
 	MaxBatchWindow = 25 * time.Second
-	// maxSendDelay is the scheduling delay above which the publisher is saturated.
+	// maxSendDelay is how long updates may wait to be sent before the publisher counts as overloaded.
 	maxSendDelay = 250 * time.Millisecond
-	// minStuckSubscribers is the fewest blocked subscribers that can indicate saturation.
+	// minStuckSubscribers is how many subscribers must stop reading before that counts as overload.
 	minStuckSubscribers = 8
-	// recoveryTicks is the number of unsaturated seconds after which the window is halved.
+	// recoveryTicks is the number of ticks without overload after which the batching delay is halved.
 	recoveryTicks = 3
 )
 
 // Load describes how busy the publisher of endpoint updates was in the last second.
 type Load struct {
-	TickDuration time.Duration // time taken by the last evaluation cycle
+	TickDuration time.Duration // processing time of the last tick
 	// SendDelay is the p90 of the time that ready senders waited to be scheduled.
 	SendDelay time.Duration
 	// Subscribers counts connected subscribers, and Stuck those that have pending updates but have not
@@ -30,12 +30,11 @@ type Load struct {
 	Subscribers, Stuck int
 }
 
-// SaturationReason returns why the publisher is overloaded, or "" if it is not. Blocked subscribers
-// count only if they are at least a quarter of the total.
-func (l Load) SaturationReason() string {
+// OverloadReason returns why the publisher is overloaded, or "" if it is not.
+func (l Load) OverloadReason() string {
 	switch {
 	case l.TickDuration > MinBatchWindow/2:
-		return fmt.Sprintf("the 1s evaluation cycle took %s", l.TickDuration.Round(time.Millisecond))
+		return fmt.Sprintf("health evaluation, which runs every second, took %s", l.TickDuration.Round(time.Millisecond))
 	case l.SendDelay > maxSendDelay:
 		return fmt.Sprintf("updates wait %s to be sent", l.SendDelay.Round(time.Millisecond))
 	case l.Stuck >= minStuckSubscribers && 4*l.Stuck >= l.Subscribers:
@@ -47,71 +46,70 @@ func (l Load) SaturationReason() string {
 // Pacer decides how long non-urgent endpoint changes are batched before they are published, and
 // extends that window under overload. The zero value is ready to use.
 type Pacer struct {
-	extra            time.Duration // added to MinBatchWindow
-	unsaturatedTicks int           // seconds without overload since the last adjustment
-	reason           string        // cause of the latest overload
-	episodes         uint64        // periods of overload so far
+	extraDelay    time.Duration // added to MinBatchWindow
+	healthyTicks  int           // seconds without overload since the last adjustment
+	reason        string        // cause of the latest overload
+	overloadCount uint64
 }
 
-// Step doubles the batching delay if l shows overload, and halves it again after a few calm seconds.
-// Call it once per second.
-func (p *Pacer) Step(l Load) {
-	reason := l.SaturationReason()
+// Adjust doubles the batching delay if load shows overload, and halves it after recoveryTicks without
+// overload. Call it once per tick.
+func (p *Pacer) Adjust(load Load) {
+	reason := load.OverloadReason()
 	switch {
 	case reason != "":
-		if p.unsaturatedTicks, p.reason = 0, reason; p.extra == 0 {
-			p.episodes++
+		if p.healthyTicks, p.reason = 0, reason; p.extraDelay == 0 {
+			p.overloadCount++
 		}
-		p.extra = min(2*p.Window(), MaxBatchWindow) - MinBatchWindow
-	case p.extra > 0:
-		if p.unsaturatedTicks++; p.unsaturatedTicks >= recoveryTicks {
-			p.unsaturatedTicks, p.extra = 0, max(p.Window()/2, MinBatchWindow)-MinBatchWindow
+		p.extraDelay = min(2*p.Window(), MaxBatchWindow) - MinBatchWindow
+	case p.extraDelay > 0:
+		if p.healthyTicks++; p.healthyTicks >= recoveryTicks {
+			p.healthyTicks, p.extraDelay = 0, max(p.Window()/2, MinBatchWindow)-MinBatchWindow
 		}
 	}
 }
 
 // Window returns how long a non-urgent change may currently wait before it is published.
-func (p *Pacer) Window() time.Duration { return MinBatchWindow + p.extra }
+func (p *Pacer) Window() time.Duration { return MinBatchWindow + p.extraDelay }
 
 // Shedding reports whether overload is delaying non-urgent changes longer than usual, and why.
 func (p *Pacer) Shedding() (reason string, ok bool) {
-	if p.extra == 0 {
+	if p.extraDelay == 0 {
 		return "", false
 	}
 	return p.reason, true
 }
 
-// Episodes returns the number of periods in which overload has extended the batch window.
-func (p *Pacer) Episodes() uint64 { return p.episodes }
+// OverloadCount returns how many times the publisher has become overloaded.
+func (p *Pacer) OverloadCount() uint64 { return p.overloadCount }
 
-// Deferred tracks the services whose non-urgent view changes are waiting to be published.
-type Deferred struct {
-	since map[string]time.Duration // time of the oldest pending change, keyed by service
+// DeferredChanges tracks the services whose non-urgent view changes are waiting to be published.
+type DeferredChanges struct {
+	pendingSince map[string]time.Duration // time of the oldest pending change, keyed by service
 }
 
 // Add records a pending change for service, unless it already has one.
-func (d *Deferred) Add(service string, now time.Duration) {
-	if d.since == nil {
-		d.since = map[string]time.Duration{}
+func (d *DeferredChanges) Add(service string, now time.Duration) {
+	if d.pendingSince == nil {
+		d.pendingSince = map[string]time.Duration{}
 	}
-	if _, ok := d.since[service]; !ok {
-		d.since[service] = now
+	if _, ok := d.pendingSince[service]; !ok {
+		d.pendingSince[service] = now
 	}
 }
 
 // Done records that service has no pending changes.
-func (d *Deferred) Done(service string) { delete(d.since, service) }
+func (d *DeferredChanges) Done(service string) { delete(d.pendingSince, service) }
 
-// Due reports whether the service's pending changes must be published now, so that they wait no
-// longer than window. It must be called every MinBatchWindow. For a longer window, each service gets
-// its own deadline between window/2 and window, so that they are not all published at once.
-func (d *Deferred) Due(service string, now, window time.Duration) bool {
-	since, pending := d.since[service]
+// Due reports whether the service's pending changes must be published now to avoid waiting longer
+// than window. Call it once per tick.
+func (d *DeferredChanges) Due(service string, now, window time.Duration) bool {
+	since, pending := d.pendingSince[service]
 	if !pending {
 		since = now
 	}
 	maxWait := window
-	if window > MinBatchWindow {
+	if window > MinBatchWindow { // spread the deadlines, so that services do not all publish at once
 		maxWait = window/2 + time.Duration(float64(window/2)*jitter(service))
 	}
 	return now-since > maxWait-MinBatchWindow-MinBatchWindow/10 // the next tick would be too late
@@ -124,14 +122,14 @@ func jitter(service string) float64 {
 	return float64(h.Sum32()) / (1 << 32)
 }
 
-// Waiting returns the services with pending changes.
-func (d *Deferred) Waiting() []string {
-	return slices.Collect(maps.Keys(d.since))
+// Services returns the services with pending changes.
+func (d *DeferredChanges) Services() []string {
+	return slices.Collect(maps.Keys(d.pendingSince))
 }
 
-// Oldest returns the age of the oldest pending change, or zero.
-func (d *Deferred) Oldest(now time.Duration) (age time.Duration) {
-	for _, since := range d.since {
+// OldestAge returns the age of the oldest pending change, or zero.
+func (d *DeferredChanges) OldestAge(now time.Duration) (age time.Duration) {
+	for _, since := range d.pendingSince {
 		age = max(age, now-since)
 	}
 	return age

@@ -13,7 +13,7 @@ func TestPacer_WindowGrowsToLimitAndRecovers(t *testing.T) {
 	busy := Load{Subscribers: 60_000, SendDelay: time.Second}
 	var windows []time.Duration
 	for range 7 {
-		p.Step(busy)
+		p.Adjust(busy)
 		windows = append(windows, p.Window())
 	}
 	if got := fmt.Sprint(windows); got != "[2s 4s 8s 16s 25s 25s 25s]" {
@@ -24,10 +24,10 @@ func TestPacer_WindowGrowsToLimitAndRecovers(t *testing.T) {
 	}
 	seconds := 0
 	for ; p.Window() > MinBatchWindow; seconds++ {
-		p.Step(Load{Subscribers: 60_000})
+		p.Adjust(Load{Subscribers: 60_000})
 	}
-	if _, ok := p.Shedding(); ok || seconds != 15 || p.Episodes() != 1 {
-		t.Errorf("recovered in %ds, shedding %v, episodes %d; want 15s, false, 1", seconds, ok, p.Episodes())
+	if _, ok := p.Shedding(); ok || seconds != 15 || p.OverloadCount() != 1 {
+		t.Errorf("recovered in %ds, shedding %v, episodes %d; want 15s, false, 1", seconds, ok, p.OverloadCount())
 	}
 }
 
@@ -46,7 +46,7 @@ func TestLoad_SaturationThresholds(t *testing.T) {
 		{Load{SendDelay: 250 * time.Millisecond}, false},
 		{Load{SendDelay: 500 * time.Millisecond}, true},
 	} {
-		if reason := c.load.SaturationReason(); (reason != "") != c.saturated {
+		if reason := c.load.OverloadReason(); (reason != "") != c.saturated {
 			t.Errorf("%+v: %q", c.load, reason)
 		}
 	}
@@ -55,17 +55,17 @@ func TestLoad_SaturationThresholds(t *testing.T) {
 // No change is deferred beyond MaxBatchWindow, or beyond the next tick unless the pacer is shedding.
 func TestDeferred_DueWithinWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p, r := &Pacer{}, &Deferred{}
+		p, r := &Pacer{}, &DeferredChanges{}
 		since := map[string]time.Duration{}
 		for tick := range 120 {
 			now := time.Duration(tick) * MinBatchWindow
-			p.Step(Load{Subscribers: 10, SendDelay: time.Duration(rapid.IntRange(0, 500).Draw(t, "delay")) * time.Millisecond})
+			p.Adjust(Load{Subscribers: 10, SendDelay: time.Duration(rapid.IntRange(0, 500).Draw(t, "delay")) * time.Millisecond})
 			for _, name := range rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c", "d"}), 0, 4).Draw(t, "changed") {
 				if r.Add(name, now); since[name] == 0 {
 					since[name] = now
 				}
 			}
-			for _, name := range r.Waiting() {
+			for _, name := range r.Services() {
 				if !r.Due(name, now, p.Window()) {
 					if age := now + MinBatchWindow - since[name]; age > MaxBatchWindow {
 						t.Fatalf("%s will have waited %s", name, age)
@@ -78,8 +78,8 @@ func TestDeferred_DueWithinWindow(t *testing.T) {
 				r.Done(name)
 				delete(since, name)
 			}
-			if r.Oldest(now) > MaxBatchWindow {
-				t.Fatalf("Oldest = %s, want at most MaxBatchWindow", r.Oldest(now))
+			if r.OldestAge(now) > MaxBatchWindow {
+				t.Fatalf("Oldest = %s, want at most MaxBatchWindow", r.OldestAge(now))
 			}
 		}
 	})

@@ -2,7 +2,7 @@
 // traffic away from failures, are sent immediately. Other changes are deferred and batched, for
 // longer under load.
 //
-// [Tracker] measures latency from acknowledgements, [Pacer] sizes the batch window, and [Deferred]
+// [Tracker] measures latency from acknowledgements, [Pacer] sizes the batch window, and [DeferredChanges]
 // tracks pending changes. The caller supplies the time.
 package slo
 
@@ -29,15 +29,15 @@ func Kinds() []Kind { return []Kind{Withdrawal, Removal, Addition} }
 
 func (k Kind) String() string { return [...]string{"withdrawal", "removal", "addition"}[k] }
 
-// matches reports whether an endpoint change with flags n counts toward the latency of kind k.
-func (k Kind) matches(n viewdiff.ChangeKind) bool {
+// matches reports whether a view change with the given flags is of kind k.
+func (k Kind) matches(flags viewdiff.ChangeKind) bool {
 	switch k {
 	case Withdrawal:
-		return n&viewdiff.Withdraws != 0
+		return flags&viewdiff.Withdraws != 0
 	case Removal:
-		return n&viewdiff.Removes != 0
+		return flags&viewdiff.Removes != 0
 	}
-	return n&viewdiff.Adds != 0 || n == 0
+	return flags&viewdiff.Adds != 0 || flags == 0
 }
 
 // Objective requires a fraction of subscribers to acknowledge a kind of change within a deadline.
@@ -51,24 +51,25 @@ type Objective struct {
 // removals have no target, because stopping an instance already waits for clients to learn of it.
 func Objectives() []Objective { return objectives[:] }
 
+// objectives sets the fraction of clients that must acknowledge each kind of view change in time.
 var objectives = [...]Objective{
-	{Withdrawal, 0.99, 5 * time.Second},
-	{Withdrawal, 0.999, 15 * time.Second},
-	{Addition, 0.99, 30 * time.Second},
+	{Kind: Withdrawal, Fraction: 0.99, Within: 5 * time.Second},
+	{Kind: Withdrawal, Fraction: 0.999, Within: 15 * time.Second},
+	{Kind: Addition, Fraction: 0.99, Within: 30 * time.Second},
 }
 
-// Number is the sortable part of a view version: the leader's epoch and the version counter.
-type Number struct{ Epoch, Counter uint64 }
+// VersionKey is the sortable part of a view version: the leader's epoch and the version counter.
+type VersionKey struct{ Epoch, Counter uint64 }
 
-// NumberOf returns the epoch and counter of v.
-func NumberOf(v view.Version) Number { return Number{v.Epoch, v.Counter} }
+// VersionKeyOf returns the epoch and counter of v.
+func VersionKeyOf(v view.Version) VersionKey { return VersionKey{v.Epoch, v.Counter} }
 
-// Before reports whether n is lower than m.
-func (n Number) Before(m Number) bool {
+// Before reports whether n is an older version than m.
+func (n VersionKey) Before(m VersionKey) bool {
 	return n.Epoch < m.Epoch || n.Epoch == m.Epoch && n.Counter < m.Counter
 }
 
-// Compare orders numbers, as cmp.Compare does.
-func (n Number) Compare(m Number) int {
+// Compare orders versions by epoch and then by counter. It returns -1, 0 or +1.
+func (n VersionKey) Compare(m VersionKey) int {
 	return cmp.Or(cmp.Compare(n.Epoch, m.Epoch), cmp.Compare(n.Counter, m.Counter))
 }

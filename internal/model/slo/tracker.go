@@ -13,106 +13,106 @@ const (
 	// MaxPublications is the number of versions tracked per service. Acknowledgements of older ones are
 	// not measured.
 	MaxPublications = 256
-	// Window is the length of the periods in which acknowledgements are totaled. Latency objectives are
+	// EvaluationWindow is the length of the periods in which acknowledgements are totaled. Latency objectives are
 	// evaluated over the current and the previous period.
-	Window = 5 * time.Minute
+	EvaluationWindow = 5 * time.Minute
 )
 
 // Tracker measures how quickly subscribers acknowledge the versions of one service's view. A
 // subscriber is expected to acknowledge each version published after it joined, unless it leaves
 // first. The zero value is ready to use.
 type Tracker struct {
-	// Latency is cumulative and indexed by Kind.
+	// Latency holds the time from publication to acknowledgement, per kind of change. It is never
+	// reset.
 	Latency [numKinds]Histogram
 
-	publications []publication // sorted by number
-	past         [2]sums       // finalized totals of the current and the previous window
-	rotatedAt    time.Duration // start of the current window
+	publications []publication // oldest first
+	windowTotals [2]ackCounts  // for the current and the previous EvaluationWindow
+	windowStart  time.Duration // when the current EvaluationWindow began
 }
 
 // publication tracks the acknowledgements of one published view version.
 type publication struct {
-	number          Number
-	at              time.Duration
+	version         VersionKey
+	publishedAt     time.Duration
 	kind            viewdiff.ChangeKind
 	expected, acked int                  // numbers of subscribers
 	inTime          [len(objectives)]int // timely acknowledgements per objective
-	finalized       bool                 // included in Tracker.past
+	finalized       bool                 // already added to Tracker.windowTotals
 }
 
-// sums counts, per latency objective, the acknowledgements received or overdue, and those on time.
-type sums struct{ due, inTime [len(objectives)]int }
+// ackCounts counts acknowledgements per latency objective. total includes late and overdue ones.
+type ackCounts struct{ total, inTime [len(objectives)]int }
 
-// Publish records a version and the number of acknowledgements expected for it.
-func (t *Tracker) Publish(n Number, kind viewdiff.ChangeKind, expected int, now time.Duration) {
+// RecordPublication starts tracking the acknowledgements of a newly published view version.
+func (t *Tracker) RecordPublication(version VersionKey, kind viewdiff.ChangeKind, expectedAcks int, now time.Duration) {
 	if len(t.publications) >= MaxPublications {
 		t.finalize(&t.publications[0], now)
 		t.publications = slices.Delete(t.publications, 0, 1)
 	}
-	t.publications = append(t.publications, publication{number: n, at: now, kind: kind, expected: expected})
+	t.publications = append(t.publications, publication{version: version, publishedAt: now, kind: kind, expected: expectedAcks})
 }
 
-// Acknowledge records that a number of callers acknowledged the versions in (after, to].
-func (t *Tracker) Acknowledge(after, to Number, callers int, now time.Duration) {
-	for i := t.indexAfter(after); i < len(t.publications) && !to.Before(t.publications[i].number); i++ {
-		t.publications[i].acknowledge(callers, now, &t.Latency)
+// Acknowledge records that clientCount clients acknowledged the versions in (oldVersion, newVersion].
+func (t *Tracker) Acknowledge(oldVersion, newVersion VersionKey, clientCount int, now time.Duration) {
+	for i := t.indexAfter(oldVersion); i < len(t.publications) && !newVersion.Before(t.publications[i].version); i++ {
+		t.publications[i].acknowledge(clientCount, now, &t.Latency)
 	}
 }
 
-// AcknowledgeTotals records acknowledgements from clients that are reported only as counts, such as
-// those behind a relay. now(v) is how many have reached version v, and before(v) is that count in the
-// previous report. left is how many have departed since, and at is the current time.
-func (t *Tracker) AcknowledgeTotals(before, now func(Number) int, left int, at time.Duration) {
+// AcknowledgeTotals records acknowledgements from clients that a relay reports only as counts.
+// oldCount and newCount return how many clients had reached a version in the previous and the latest
+// report. departures is the number of clients that unsubscribed in between.
+func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, departures int, reportTime time.Duration) {
 	for i := range t.publications {
 		p := &t.publications[i]
-		if more := now(p.number) - before(p.number); more > 0 {
-			p.acknowledge(more, at, &t.Latency)
+		if more := newCount(p.version) - oldCount(p.version); more > 0 {
+			p.acknowledge(more, reportTime, &t.Latency)
 		}
 	}
-	if left > 0 {
-		t.leave(0, left)
+	if departures > 0 {
+		t.reduceExpectedAcks(0, departures)
 	}
 }
 
-// acknowledge counts acknowledgements from a number of callers and adds their delay to latency.
-func (p *publication) acknowledge(callers int, now time.Duration, latency *[numKinds]Histogram) {
-	callers = min(callers, p.expected-p.acked)
-	if callers <= 0 {
+// acknowledge records clientCount acknowledgements and adds their delay to the latency histograms.
+func (p *publication) acknowledge(clientCount int, now time.Duration, latency *[numKinds]Histogram) {
+	clientCount = min(clientCount, p.expected-p.acked)
+	if clientCount <= 0 {
 		return
 	}
-	p.acked += callers
-	took := now - p.at
+	p.acked += clientCount
+	took := now - p.publishedAt
 	for _, k := range Kinds() {
 		if k.matches(p.kind) {
-			latency[k].Add(took, uint64(callers))
+			latency[k].Add(took, uint64(clientCount))
 		}
 	}
 	for i, objective := range objectives {
 		if objective.Kind.matches(p.kind) && took <= objective.Within {
-			p.inTime[i] += callers
+			p.inTime[i] += clientCount
 		}
 	}
 }
 
-// Leave records that a client departed at version after, so it will not acknowledge newer versions.
-func (t *Tracker) Leave(after Number) { t.leave(t.indexAfter(after), 1) }
+// RecordDepartures records that clientCount clients unsubscribed. They are no longer expected to
+// acknowledge versions newer than lastAcked.
+func (t *Tracker) RecordDepartures(lastAcked VersionKey, clientCount int) {
+	t.reduceExpectedAcks(t.indexAfter(lastAcked), clientCount)
+}
 
-// LeaveAll records that the given number of clients departed at version after, and so will not
-// acknowledge newer versions.
-func (t *Tracker) LeaveAll(after Number, callers int) { t.leave(t.indexAfter(after), callers) }
-
-// leave stops expecting a number of departed callers to acknowledge t.publications[from:].
-func (t *Tracker) leave(from, callers int) {
-	for i := from; i < len(t.publications); i++ {
+// reduceExpectedAcks expects clientCount fewer acknowledgements for each of t.publications[start:].
+func (t *Tracker) reduceExpectedAcks(start, clientCount int) {
+	for i := start; i < len(t.publications); i++ {
 		if p := &t.publications[i]; !p.finalized {
-			p.expected = max(p.acked, p.expected-callers)
+			p.expected = max(p.acked, p.expected-clientCount)
 		}
 	}
 }
 
 // indexAfter returns the index of the first publication after the given version.
-func (t *Tracker) indexAfter(after Number) int {
-	i, found := slices.BinarySearchFunc(t.publications, after, func(p publication, n Number) int { return p.number.Compare(n) })
+func (t *Tracker) indexAfter(version VersionKey) int {
+	i, found := slices.BinarySearchFunc(t.publications, version, func(p publication, n VersionKey) int { return p.version.Compare(n) })
 	if found {
 		i++
 	}
@@ -121,45 +121,46 @@ func (t *Tracker) indexAfter(after Number) int {
 
 // StaleSince returns when the given version became outdated, which is when the next tracked version
 // was published. behind is false if there is no newer version.
-func (t *Tracker) StaleSince(after Number) (at time.Duration, behind bool) {
-	if i := t.indexAfter(after); i < len(t.publications) {
-		return t.publications[i].at, true
+func (t *Tracker) StaleSince(version VersionKey) (at time.Duration, behind bool) {
+	if i := t.indexAfter(version); i < len(t.publications) {
+		return t.publications[i].publishedAt, true
 	}
 	return 0, false
 }
 
-// Last returns the newest tracked version of kind k, if any.
-func (t *Tracker) Last(k Kind) (n Number, ok bool) {
+// LatestVersion returns the newest view version that made the given kind of change, such as removing
+// endpoints. ok is false if none is tracked.
+func (t *Tracker) LatestVersion(k Kind) (version VersionKey, ok bool) {
 	for _, p := range slices.Backward(t.publications) {
 		if k.matches(p.kind) {
-			return p.number, true
+			return p.version, true
 		}
 	}
-	return Number{}, false
+	return VersionKey{}, false
 }
 
 // Compliance counts how many recent acknowledgements of view changes met a latency objective.
 type Compliance struct {
 	Objective
-	// Due counts the acknowledgements received or overdue, and InTime those that met the deadline.
-	Due, InTime int
+	// Total counts the acknowledgements received or overdue, and InTime those that met the deadline.
+	Total, InTime int
 }
 
 // Missed reports whether the objective was violated.
-func (s Compliance) Missed() bool { return float64(s.InTime) < s.Fraction*float64(s.Due) }
+func (s Compliance) Missed() bool { return float64(s.InTime) < s.Fraction*float64(s.Total) }
 
 // Evaluate returns, for each latency objective, how many recent acknowledgements met its deadline.
 func (t *Tracker) Evaluate(now time.Duration) []Compliance {
-	if now-t.rotatedAt >= Window {
-		t.past[1], t.past[0], t.rotatedAt = t.past[0], sums{}, now
+	if now-t.windowStart >= EvaluationWindow {
+		t.windowTotals[1], t.windowTotals[0], t.windowStart = t.windowTotals[0], ackCounts{}, now
 	}
-	live := sums{}
+	live := ackCounts{}
 	for i := range t.publications {
 		p := &t.publications[i]
 		if p.finalized {
 			continue
 		}
-		if p.acked == p.expected || now-p.at > maxDeadline {
+		if p.acked == p.expected || now-p.publishedAt > maxDeadline {
 			t.finalize(p, now)
 			continue
 		}
@@ -167,7 +168,7 @@ func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 	}
 	out := make([]Compliance, len(objectives))
 	for i, objective := range objectives {
-		out[i] = Compliance{objective, live.due[i] + t.past[0].due[i] + t.past[1].due[i], live.inTime[i] + t.past[0].inTime[i] + t.past[1].inTime[i]}
+		out[i] = Compliance{objective, live.total[i] + t.windowTotals[0].total[i] + t.windowTotals[1].total[i], live.inTime[i] + t.windowTotals[0].inTime[i] + t.windowTotals[1].inTime[i]}
 	}
 	return out
 }
@@ -179,21 +180,21 @@ var maxDeadline = slices.MaxFunc(objectives[:], func(a, b Objective) int { retur
 func (t *Tracker) finalize(p *publication, now time.Duration) {
 	if !p.finalized {
 		p.finalized = true
-		t.past[0].add(p, now)
+		t.windowTotals[0].add(p, now)
 	}
 }
 
-// add adds the acknowledgements of one published version to the totals of each latency objective that
-// applies to it. Missing acknowledgements count as due once the deadline has passed.
-func (s *sums) add(p *publication, now time.Duration) {
+// add counts the acknowledgements of one published view version toward each objective that applies. A
+// missing acknowledgement counts as late once the objective's deadline has passed.
+func (s *ackCounts) add(p *publication, now time.Duration) {
 	for i, objective := range objectives {
 		if !objective.Kind.matches(p.kind) {
 			continue
 		}
-		if s.inTime[i] += p.inTime[i]; now-p.at > objective.Within {
-			s.due[i] += p.expected
+		if s.inTime[i] += p.inTime[i]; now-p.publishedAt > objective.Within {
+			s.total[i] += p.expected
 		} else {
-			s.due[i] += p.acked
+			s.total[i] += p.acked
 		}
 	}
 }
@@ -201,15 +202,16 @@ func (s *sums) add(p *publication, now time.Duration) {
 // Report summarizes how quickly changes to a service's endpoints reach its clients.
 type Report struct {
 	Service string
-	// Published is the latest version, or zero.
+	// Published is the latest version of the service's view, or zero.
 	Published view.Version
-	// Callers counts the callers connected directly or through a relay.
+	// Callers counts the clients connected directly or through a relay.
 	Callers int
-	// Disconnected counts subscribers expected to reconnect, and ExpectedWithin limits that wait.
+	// Disconnected counts the clients that are expected to reconnect. ExpectedWithin is how much longer
+	// they have to do so.
 	Disconnected   int
 	ExpectedWithin time.Duration
-	// Latency is indexed by [Kind] and covers the current leadership term.
+	// Latency holds this leader's times from publication to acknowledgement, indexed by [Kind].
 	Latency []Histogram
-	// Objectives covers the last one to two [Window] periods.
+	// Objectives shows how well each latency objective was met in the last 5 to 10 minutes.
 	Objectives []Compliance
 }

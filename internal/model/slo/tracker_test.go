@@ -11,7 +11,7 @@ import (
 
 const sec = time.Second
 
-func number(counter uint64) Number { return Number{Epoch: 1, Counter: counter} }
+func number(counter uint64) VersionKey { return VersionKey{Epoch: 1, Counter: counter} }
 
 // compliance evaluates the objective with the given kind and deadline.
 func compliance(t *testing.T, l *Tracker, k Kind, within, now time.Duration) Compliance {
@@ -27,21 +27,21 @@ func compliance(t *testing.T, l *Tracker, k Kind, within, now time.Duration) Com
 
 func TestTracker_MeasuresWithdrawalByAcks(t *testing.T) {
 	l := &Tracker{}
-	l.Publish(number(1), viewdiff.Adds, 0, 0)
-	l.Publish(number(2), viewdiff.Withdraws, 3, 10*sec)
+	l.RecordPublication(number(1), viewdiff.Adds, 0, 0)
+	l.RecordPublication(number(2), viewdiff.Withdraws, 3, 10*sec)
 	l.Acknowledge(number(1), number(2), 1, 10*sec+20*time.Millisecond)
 	l.Acknowledge(number(1), number(2), 1, 12*sec)
-	if s := compliance(t, l, Withdrawal, 5*sec, 14*sec); s.Due != 2 || s.InTime != 2 || s.Missed() {
+	if s := compliance(t, l, Withdrawal, 5*sec, 14*sec); s.Total != 2 || s.InTime != 2 || s.Missed() {
 		t.Errorf("before the deadline: %+v, want 2 of 2 in time", s)
 	}
-	if s := compliance(t, l, Withdrawal, 5*sec, 16*sec); s.Due != 3 || s.InTime != 2 || !s.Missed() {
+	if s := compliance(t, l, Withdrawal, 5*sec, 16*sec); s.Total != 3 || s.InTime != 2 || !s.Missed() {
 		t.Errorf("after the deadline: %+v, want 2 of 3 in time", s)
 	}
 	l.Acknowledge(number(1), number(2), 1, 17*sec)
-	if s := compliance(t, l, Withdrawal, 5*sec, 18*sec); s.Due != 3 || s.InTime != 2 {
+	if s := compliance(t, l, Withdrawal, 5*sec, 18*sec); s.Total != 3 || s.InTime != 2 {
 		t.Errorf("after a late ack: %+v, want 2 of 3 in time", s)
 	}
-	if s := compliance(t, l, Withdrawal, 15*sec, 18*sec); s.Due != 3 || s.InTime != 3 || s.Missed() {
+	if s := compliance(t, l, Withdrawal, 15*sec, 18*sec); s.Total != 3 || s.InTime != 3 || s.Missed() {
 		t.Errorf("15s objective: %+v, want 3 of 3 in time", s)
 	}
 	h := l.Latency[Withdrawal]
@@ -56,7 +56,7 @@ func TestTracker_MeasuresWithdrawalByAcks(t *testing.T) {
 func TestTracker_AcksAreCumulative(t *testing.T) {
 	l := &Tracker{}
 	for n := range uint64(5) {
-		l.Publish(number(n+1), viewdiff.Withdraws|viewdiff.Adds, 1, time.Duration(n)*sec)
+		l.RecordPublication(number(n+1), viewdiff.Withdraws|viewdiff.Adds, 1, time.Duration(n)*sec)
 	}
 	l.Acknowledge(number(2), number(4), 1, 4*sec)
 	if w, a := l.Latency[Withdrawal].Count(), l.Latency[Addition].Count(); w != 2 || a != 2 {
@@ -72,34 +72,34 @@ func TestTracker_AcksAreCumulative(t *testing.T) {
 
 func TestTracker_IgnoresDepartedSubscribers(t *testing.T) {
 	l := &Tracker{}
-	l.Publish(number(1), viewdiff.Withdraws, 2, 0)
+	l.RecordPublication(number(1), viewdiff.Withdraws, 2, 0)
 	l.Acknowledge(number(0), number(1), 1, sec)
-	l.Leave(number(0))
-	if s := compliance(t, l, Withdrawal, 5*sec, 20*sec); s.Due != 1 || s.InTime != 1 {
+	l.RecordDepartures(number(0), 1)
+	if s := compliance(t, l, Withdrawal, 5*sec, 20*sec); s.Total != 1 || s.InTime != 1 {
 		t.Errorf("got %+v", s)
 	}
 }
 
 func TestTracker_MissExpiresAfterWindow(t *testing.T) {
 	l := &Tracker{}
-	l.Publish(number(1), viewdiff.Withdraws, 1, Window)
-	if !compliance(t, l, Withdrawal, 5*sec, Window+40*sec).Missed() {
+	l.RecordPublication(number(1), viewdiff.Withdraws, 1, EvaluationWindow)
+	if !compliance(t, l, Withdrawal, 5*sec, EvaluationWindow+40*sec).Missed() {
 		t.Fatal("Missed = false, want true")
 	}
-	for at := Window + 41*sec; at < 3*Window+41*sec; at += sec {
+	for at := EvaluationWindow + 41*sec; at < 3*EvaluationWindow+41*sec; at += sec {
 		l.Evaluate(at)
 	}
-	if s := compliance(t, l, Withdrawal, 5*sec, 3*Window+42*sec); s.Missed() || s.Due != 0 {
+	if s := compliance(t, l, Withdrawal, 5*sec, 3*EvaluationWindow+42*sec); s.Missed() || s.Total != 0 {
 		t.Errorf("after two windows: %+v", s)
 	}
 }
 
 func TestTracker_CountsRelayTotals(t *testing.T) {
 	l := &Tracker{}
-	l.Publish(number(7), viewdiff.Withdraws, 100, 0)
-	none := func(Number) int { return 0 }
-	at := func(n int) func(Number) int {
-		return func(x Number) int {
+	l.RecordPublication(number(7), viewdiff.Withdraws, 100, 0)
+	none := func(VersionKey) int { return 0 }
+	at := func(n int) func(VersionKey) int {
+		return func(x VersionKey) int {
 			if x == number(7) {
 				return n
 			}
@@ -112,7 +112,7 @@ func TestTracker_CountsRelayTotals(t *testing.T) {
 	if n := l.Latency[Withdrawal].Count(); n != 90 {
 		t.Errorf("%d acknowledged", n)
 	}
-	if s := compliance(t, l, Withdrawal, 5*sec, 6*sec); s.Due != 90 || s.InTime != 90 {
+	if s := compliance(t, l, Withdrawal, 5*sec, 6*sec); s.Total != 90 || s.InTime != 90 {
 		t.Errorf("after 10 subscribers left: %+v, want 90 of 90 in time", s)
 	}
 }
@@ -138,7 +138,7 @@ func TestTracker_CountsEachAckOnce(t *testing.T) {
 						n++
 					}
 				}
-				l.Publish(number(top), viewdiff.Withdraws, n, now)
+				l.RecordPublication(number(top), viewdiff.Withdraws, n, now)
 				published, due = published+1, due+n
 			case 1:
 				if to := rapid.Uint64Range(0, top).Draw(t, "to"); connected[i] && acked[i] < to {
@@ -147,7 +147,7 @@ func TestTracker_CountsEachAckOnce(t *testing.T) {
 				}
 			case 2:
 				if connected[i] {
-					l.Leave(number(acked[i]))
+					l.RecordDepartures(number(acked[i]), 1)
 					connected[i] = false
 				}
 			case 3:
@@ -156,7 +156,7 @@ func TestTracker_CountsEachAckOnce(t *testing.T) {
 				}
 			}
 			for _, s := range l.Evaluate(now) {
-				if s.InTime > s.Due || s.Due > due || s.Due < 0 {
+				if s.InTime > s.Total || s.Total > due || s.Total < 0 {
 					t.Fatalf("after %d publications: %+v, at most %d are due", published, s, due)
 				}
 			}

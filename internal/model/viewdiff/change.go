@@ -18,49 +18,51 @@ var (
 
 // Change updates a service's view (its endpoints and routing settings) from one version to another.
 type Change struct {
-	Service              string
-	Base, To             view.Version // Base is zero in a full update
-	Epoch                view.Epoch
-	Deleted, Empty, Shed bool              // copied from view.Service
-	Attributes           *view.Attributes  // nil if unchanged
-	Put                  []view.Endpoint   // added or modified, sorted by ID
-	Removed              []view.Removal    // sorted by ID
-	Zones                []view.ZoneStatus // the complete list, unless SameZones is set
-	SameZones            bool
-	Digest               Digest // of the resulting view
-	Kind                 ChangeKind
+	Service    string
+	Base, To   view.Version // Base is zero in a full update
+	Epoch      view.Epoch
+	Deleted    bool              // the service was deleted
+	Empty      bool              // the service is known to have no endpoints
+	Shed       bool              // the server is overloaded and delays non-urgent changes
+	Attributes *view.Attributes  // nil if unchanged
+	Put        []view.Endpoint   // added or modified, sorted by ID
+	Removed    []view.Removal    // sorted by ID
+	Zones      []view.ZoneStatus // the complete list, unless SameZones is set
+	SameZones  bool
+	Digest     Digest // of the resulting view
+	Kind       ChangeKind
 }
 
 // Full reports whether the change replaces the whole view.
 func (c *Change) Full() bool { return c.Base.IsZero() }
 
-// NewChange returns the update that turns view old into s. It is a full update if old is nil or from
-// a different store. history lists the endpoint removals of any versions in between, oldest first, so
-// that their reasons are included.
-func NewChange(old, s *view.Service, history ...view.Removal) Change {
+// NewChange returns the update that turns oldView into newView. It is a full update if oldView is nil
+// or from another store incarnation. skippedRemovals supplies the reasons for endpoints removed
+// between the two versions, oldest first.
+func NewChange(oldView, newView *view.Service, skippedRemovals ...view.Removal) Change {
 	c := Change{
-		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,
-		Shed: s.Shed, Attributes: &s.Attributes, Zones: s.Zones, Digest: DigestOf(s),
+		Service: newView.Name, To: newView.Version, Epoch: newView.Epoch, Deleted: newView.Deleted, Empty: newView.Empty,
+		Shed: newView.Shed, Attributes: &newView.Attributes, Zones: newView.Zones, Digest: DigestOf(newView),
 	}
-	if old == nil || old.Version.IsZero() || old.Version.Compare(s.Version) == view.Incomparable {
-		c.Put = s.Endpoints
+	if oldView == nil || oldView.Version.IsZero() || oldView.Version.Compare(newView.Version) == view.Incomparable {
+		c.Put = newView.Endpoints
 		return c
 	}
-	c.Base = old.Version
-	if slices.Equal(old.Zones, s.Zones) {
+	c.Base = oldView.Version
+	if slices.Equal(oldView.Zones, newView.Zones) {
 		c.Zones, c.SameZones = nil, true
 	}
-	if EqualAttributes(&old.Attributes, &s.Attributes) {
+	if EqualAttributes(&oldView.Attributes, &newView.Attributes) {
 		c.Attributes = nil
 	}
-	for before, after := range Differing(old.Endpoints, s.Endpoints) {
+	for before, after := range ChangedEndpoints(oldView.Endpoints, newView.Endpoints) {
 		if after != nil {
 			c.Put = append(c.Put, *after)
 		} else {
 			c.Removed = append(c.Removed, view.Removal{ID: before.ID})
 		}
 	}
-	for _, r := range slices.Concat(history, s.Removed) {
+	for _, r := range slices.Concat(skippedRemovals, newView.Removed) {
 		if i, ok := slices.BinarySearchFunc(c.Removed, r, compareRemovals); ok {
 			c.Removed[i] = r
 		}
@@ -70,8 +72,9 @@ func NewChange(old, s *view.Service, history ...view.Removal) Change {
 
 func compareRemovals(a, b view.Removal) int { return strings.Compare(a.ID, b.ID) }
 
-// Apply returns the view that results from applying c to s. s may be nil and is not modified.
-func Apply(s *view.Service, c Change) (*view.Service, error) {
+// Apply returns the view that results from applying c to oldView, which may be nil and is not
+// modified.
+func Apply(oldView *view.Service, c Change) (*view.Service, error) {
 	fail := func(err error) (*view.Service, error) {
 		return nil, fmt.Errorf("cannot apply endpoint update %s of %s: %w", c.To, c.Service, err)
 	}
@@ -80,28 +83,28 @@ func Apply(s *view.Service, c Change) (*view.Service, error) {
 		Shed: c.Shed, Zones: slices.Clone(c.Zones), Removed: c.Removed,
 	}
 	switch {
-	case !c.sorted():
+	case !c.isSortedByEndpointID():
 		return fail(fmt.Errorf("%w: endpoints are unsorted or duplicated", ErrMalformed))
 	case c.Full():
 		out.Endpoints = slices.Clone(c.Put)
-	case s == nil || s.Version != c.Base:
+	case oldView == nil || oldView.Version != c.Base:
 		return fail(ErrBase)
 	default:
-		out.Endpoints, out.Attributes = Merge(s.Endpoints, c.Put, c.Removed), s.Attributes
+		out.Endpoints, out.Attributes = MergeEndpoints(oldView.Endpoints, c.Put, c.Removed), oldView.Attributes
 		if c.SameZones {
-			out.Zones = s.Zones
+			out.Zones = oldView.Zones
 		}
 	}
 	if c.Attributes != nil {
 		out.Attributes = *c.Attributes
 	}
-	if Seal(out, s); out.Sum != c.Digest {
+	if StoreDigest(out, oldView); out.Sum != c.Digest {
 		return fail(ErrDigest)
 	}
 	return out, nil
 }
 
-func (c *Change) sorted() bool {
+func (c *Change) isSortedByEndpointID() bool {
 	for i := 1; i < len(c.Put); i++ {
 		if c.Put[i-1].ID >= c.Put[i].ID {
 			return false
@@ -110,21 +113,22 @@ func (c *Change) sorted() bool {
 	return slices.IsSortedFunc(c.Removed, compareRemovals)
 }
 
-// Merge returns base without removed, and with put added or replaced. All three are sorted by ID.
-func Merge(base, put []view.Endpoint, removed []view.Removal) []view.Endpoint {
-	out := make([]view.Endpoint, 0, len(base)+len(put))
+// MergeEndpoints returns a copy of base with the upserts and removals applied. All three lists must
+// be sorted by endpoint ID.
+func MergeEndpoints(base, upserts []view.Endpoint, removals []view.Removal) []view.Endpoint {
+	out := make([]view.Endpoint, 0, len(base)+len(upserts))
 	for i := range base {
 		id := base[i].ID
-		for len(put) > 0 && put[0].ID < id {
-			out, put = append(out, put[0]), put[1:]
+		for len(upserts) > 0 && upserts[0].ID < id {
+			out, upserts = append(out, upserts[0]), upserts[1:]
 		}
-		for len(removed) > 0 && removed[0].ID < id {
-			removed = removed[1:]
+		for len(removals) > 0 && removals[0].ID < id {
+			removals = removals[1:]
 		}
-		if len(put) > 0 && put[0].ID == id || len(removed) > 0 && removed[0].ID == id {
+		if len(upserts) > 0 && upserts[0].ID == id || len(removals) > 0 && removals[0].ID == id {
 			continue
 		}
 		out = append(out, base[i])
 	}
-	return append(out, put...)
+	return append(out, upserts...)
 }

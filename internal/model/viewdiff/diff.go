@@ -12,19 +12,20 @@ import (
 
 // Diff is the difference between two views of a service. It is computed once and shared.
 type Diff struct {
-	from, to *view.Service // from may be nil
-	pairs    []pair        // sorted by ID
+	oldView, newView *view.Service    // oldView may be nil
+	changes          []endpointChange // sorted by endpoint ID
 }
 
-// pair holds a changed endpoint. before is nil if it was added, and after is nil if it was removed.
-type pair struct{ before, after *view.Endpoint }
+// endpointChange is an endpoint that was added (oldValue is nil), removed (newValue is nil) or
+// modified.
+type endpointChange struct{ oldValue, newValue *view.Endpoint }
 
-// Between compares two views. from may be nil.
-func Between(from, to *view.Service) Diff {
-	d := Diff{from: from, to: to}
-	if from != nil {
-		for before, after := range Differing(from.Endpoints, to.Endpoints) {
-			d.pairs = append(d.pairs, pair{before, after})
+// Between compares two views. oldView may be nil.
+func Between(oldView, newView *view.Service) Diff {
+	d := Diff{oldView: oldView, newView: newView}
+	if oldView != nil {
+		for before, after := range ChangedEndpoints(oldView.Endpoints, newView.Endpoints) {
+			d.changes = append(d.changes, endpointChange{before, after})
 		}
 	}
 	return d
@@ -32,19 +33,20 @@ func Between(from, to *view.Service) Diff {
 
 // BetweenAt is a faster [Between] for views that list the same endpoint IDs in the same order. It
 // compares only the endpoints at the given indexes.
-func BetweenAt(from, to *view.Service, indexes []int32) Diff {
-	d := Diff{from: from, to: to}
+func BetweenAt(oldView, newView *view.Service, indexes []int32) Diff {
+	d := Diff{oldView: oldView, newView: newView}
 	for _, i := range indexes {
-		if before, after := &from.Endpoints[i], &to.Endpoints[i]; *before != *after {
-			d.pairs = append(d.pairs, pair{before, after})
+		if before, after := &oldView.Endpoints[i], &newView.Endpoints[i]; *before != *after {
+			d.changes = append(d.changes, endpointChange{before, after})
 		}
 	}
 	return d
 }
 
-// Seal computes the newer view's digest and stores it there. That view must not change afterwards.
-func (d *Diff) Seal() {
-	s, old := d.to, d.from
+// StoreDigest computes the new view's digest and saves it in that view's Sum field. The view must not
+// change afterwards.
+func (d *Diff) StoreDigest() {
+	s, old := d.newView, d.oldView
 	if old == nil || old.Sum == (Digest{}) {
 		s.Sum = Digest{}
 		s.Sum = DigestOf(s)
@@ -57,44 +59,44 @@ func (d *Diff) Seal() {
 	if !EqualAttributes(&old.Attributes, &s.Attributes) {
 		sum = sum.Sub(attributesDigest(&old.Attributes)).Add(attributesDigest(&s.Attributes))
 	}
-	for _, p := range d.pairs {
-		if p.before != nil {
-			sum = sum.Sub(endpointDigest(p.before))
+	for _, p := range d.changes {
+		if p.oldValue != nil {
+			sum = sum.Sub(endpointDigest(p.oldValue))
 		}
-		if p.after != nil {
-			sum = sum.Add(endpointDigest(p.after))
+		if p.newValue != nil {
+			sum = sum.Add(endpointDigest(p.newValue))
 		}
 	}
 	s.Sum = sum
 }
 
-// Removed returns the endpoints that the target view no longer lists.
+// Removed returns the endpoints that are in the old view but not in the new one.
 func (d *Diff) Removed() (removed []view.Endpoint) {
-	for _, p := range d.pairs {
-		if p.after == nil {
-			removed = append(removed, *p.before)
+	for _, p := range d.changes {
+		if p.newValue == nil {
+			removed = append(removed, *p.oldValue)
 		}
 	}
 	return removed
 }
 
-// Differing yields the old and new value of each endpoint that differs between two sorted lists. The
+// ChangedEndpoints yields the old and new value of each endpoint that differs between two sorted lists. The
 // old value is nil for an added endpoint, and the new value is nil for a removed one.
-func Differing(from, to []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {
+func ChangedEndpoints(oldList, newList []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {
 	return func(yield func(before, after *view.Endpoint) bool) {
 		i, k := 0, 0
-		for i < len(from) || k < len(to) {
+		for i < len(oldList) || k < len(newList) {
 			var before, after *view.Endpoint
 			switch {
-			case i < len(from) && k < len(to) && from[i] == to[k]:
+			case i < len(oldList) && k < len(newList) && oldList[i] == newList[k]:
 				i, k = i+1, k+1
 				continue
-			case k == len(to) || i < len(from) && from[i].ID < to[k].ID:
-				before, i = &from[i], i+1
-			case i == len(from) || from[i].ID > to[k].ID:
-				after, k = &to[k], k+1
+			case k == len(newList) || i < len(oldList) && oldList[i].ID < newList[k].ID:
+				before, i = &oldList[i], i+1
+			case i == len(oldList) || oldList[i].ID > newList[k].ID:
+				after, k = &newList[k], k+1
 			default:
-				before, after, i, k = &from[i], &to[k], i+1, k+1
+				before, after, i, k = &oldList[i], &newList[k], i+1, k+1
 			}
 			if !yield(before, after) {
 				return

@@ -12,11 +12,11 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Digest identifies the content of a view or route table. It is the sum of the entries' hashes,
-// so it can be updated from the entries that changed.
+// Digest identifies the content of a view or route table. It is the sum of the hashes of the
+// endpoints, routes and other entries, so it can be updated incrementally.
 type Digest [2]uint64
 
-// Hash returns the digest of one entry.
+// Hash returns the digest of one encoded item, such as an endpoint or a route.
 func Hash(m canonical.Message) Digest {
 	sum := sha256.Sum256(m)
 	return DigestFromBytes([16]byte(sum[:]))
@@ -44,11 +44,16 @@ func (d Digest) Bytes() []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, d[0]), d[1])
 }
 
-func (d Digest) String() string      { return hex.EncodeToString(d.Bytes()) }
-func (d Digest) Add(o Digest) Digest { return Digest{d[0] + o[0], d[1] + o[1]} }
-func (d Digest) Sub(o Digest) Digest { return Digest{d[0] - o[0], d[1] - o[1]} }
+func (d Digest) String() string { return hex.EncodeToString(d.Bytes()) }
 
-// DigestOf hashes a view's content, which is every field except Version, Epoch, Shed and Removed.
+// Add returns the digest after adding an item, such as a route, whose hash is itemHash.
+func (d Digest) Add(itemHash Digest) Digest { return Digest{d[0] + itemHash[0], d[1] + itemHash[1]} }
+
+// Sub returns the digest after removing an item, such as a route, whose hash is itemHash.
+func (d Digest) Sub(itemHash Digest) Digest { return Digest{d[0] - itemHash[0], d[1] - itemHash[1]} }
+
+// DigestOf returns the hash of a view's content, excluding delivery metadata such as its version. It
+// reuses s.Sum if that is set.
 func DigestOf(s *view.Service) Digest {
 	if s.Sum != (Digest{}) {
 		return s.Sum
@@ -60,11 +65,11 @@ func DigestOf(s *view.Service) Digest {
 	return d
 }
 
-// Seal computes the digest of s and stores it in s.Sum. old is the previous view, or nil; if it has a
+// StoreDigest computes newView's digest and saves it in newView.Sum. If oldView is not nil and has a
 // digest, only the differences are hashed.
-func Seal(s, old *view.Service) {
-	d := Between(old, s)
-	d.Seal()
+func StoreDigest(newView, oldView *view.Service) {
+	d := Between(oldView, newView)
+	d.StoreDigest()
 }
 
 // SetAttributes replaces the attributes of an unpublished view and updates its digest.
@@ -75,13 +80,11 @@ func SetAttributes(s *view.Service, a view.Attributes) {
 	}
 }
 
-// endpointDigest hashes an endpoint using view.proto's field numbers, after a byte marking its type.
-
 func endpointDigest(e *view.Endpoint) Digest {
-	return Hash(append(make(canonical.Message, 0, 256), 'e').
-		Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
-		Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
-		Text(8, e.Region).Int(9, int64(e.RemovalReason)).Raw(e.Unrecognized))
+	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
+									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
+									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
+									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
@@ -107,20 +110,21 @@ func attributesDigest(a *view.Attributes) Digest {
 	return Hash(m.Raw(a.Unrecognized))
 }
 
-var verdicts = []view.Verdict{"", view.Eligible, view.Degraded, view.Ineligible, view.Unknown}
+// verdictsByNumber is indexed by protobuf enum number, where 0 means unspecified.
+var verdictsByNumber = []view.Verdict{"", view.Eligible, view.Degraded, view.Ineligible, view.Unknown}
 
 // VerdictOf returns the health verdict with the given protobuf enum number. An unrecognized number is
 // preserved as its decimal text.
 func VerdictOf(n int32) view.Verdict {
-	if n >= 0 && int(n) < len(verdicts) {
-		return verdicts[n]
+	if n >= 0 && int(n) < len(verdictsByNumber) {
+		return verdictsByNumber[n]
 	}
 	return view.Verdict(strconv.Itoa(int(n)))
 }
 
 // VerdictNumber returns the protobuf enum number of a health verdict.
 func VerdictNumber(v view.Verdict) int32 {
-	n := slices.Index(verdicts, v)
+	n := slices.Index(verdictsByNumber, v)
 	if n < 0 {
 		n, _ = strconv.Atoi(string(v)) // any other text is encoded as unspecified
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeKind is a set of flags that describe a change to a service's endpoints. Zero means Adds.
+// ChangeKind is a set of flags that describe a change to a view. No flags is treated like Adds.
 type ChangeKind uint8
 
 const (
@@ -19,21 +19,21 @@ const (
 // Urgent reports whether the change moves traffic away from failures, and so is sent first.
 func (k ChangeKind) Urgent() bool { return k&Withdraws != 0 }
 
-// Planned reports whether an endpoint was removed on purpose, as in a deploy, and not by a failure.
-type Planned func(id string) bool
+// PlannedRemovalFunc reports whether an endpoint was removed on purpose, as in a deploy, and not by a failure.
+type PlannedRemovalFunc func(id string) bool
 
-// Kind classifies the diff: it may move traffic away from failing endpoints, remove endpoints on
-// purpose, or make other changes. planned identifies the intentional removals.
-func (d *Diff) Kind(planned Planned) (k ChangeKind) {
-	if d.from != nil && newlyTripped(d.from.Zones, d.to.Zones) {
+// Kind returns flags for the kinds of change in d. isPlanned distinguishes intentional endpoint
+// removals from failures.
+func (d *Diff) Kind(isPlanned PlannedRemovalFunc) (k ChangeKind) {
+	if d.oldView != nil && fractionGuardActivated(d.oldView.Zones, d.newView.Zones) {
 		k = Withdraws
 	}
-	for _, p := range d.pairs {
+	for _, p := range d.changes {
 		switch {
-		case p.after == nil && planned(p.before.ID):
+		case p.newValue == nil && isPlanned(p.oldValue.ID):
 			k |= Removes
-		case p.after == nil && !p.before.InRotation(): // it had no traffic
-		case p.after == nil || p.before != nil && lowered(p.before, p.after):
+		case p.newValue == nil && !p.oldValue.InRotation(): // it had no traffic
+		case p.newValue == nil || p.oldValue != nil && healthLoweredWeight(p.oldValue, p.newValue):
 			k |= Withdraws
 		default:
 			k |= Adds
@@ -42,34 +42,33 @@ func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 	return cmp.Or(k, Adds)
 }
 
-// UrgentChanges is the part of a Diff that must be sent at once: unplanned removals, weights lowered
-// by health, and zones that have just hit the limit on ejecting unhealthy endpoints. A planned
-// removal is deferred, so that it never overtakes an earlier addition.
+// UrgentChanges holds the changes in a Diff that react to failures, and so must be sent at once.
+// Planned removals are excluded, so that they never overtake an earlier addition.
 type UrgentChanges struct {
 	published, target *view.Service
-	lowered           []view.Endpoint // sorted by ID
-	removed           []view.Removal  // sorted by ID
-	tripped           bool            // a zone has just hit the ejection limit
+	lowered           []view.Endpoint // endpoints that lost weight through poor health, sorted by ID
+	removed           []view.Removal  // unplanned removals, sorted by ID
+	guardActivated    bool            // the fraction guard has just activated in some zone
 }
 
-// Urgent returns the changes that must be sent at once to move traffic away from failures. planned
-// identifies the endpoints that were removed on purpose, which can wait.
-func (d *Diff) Urgent(planned Planned) UrgentChanges {
-	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Zones, d.to.Zones)}
-	for _, p := range d.pairs {
+// Urgent returns the changes that must be sent at once to move traffic away from failures. isPlanned
+// identifies intentional endpoint removals, which can wait.
+func (d *Diff) Urgent(isPlanned PlannedRemovalFunc) UrgentChanges {
+	u := UrgentChanges{published: d.oldView, target: d.newView, guardActivated: fractionGuardActivated(d.oldView.Zones, d.newView.Zones)}
+	for _, p := range d.changes {
 		switch {
-		case p.before == nil:
-		case p.after == nil && p.before.InRotation() && !planned(p.before.ID):
-			u.removed = append(u.removed, view.Removal{ID: p.before.ID})
-		case p.after != nil && lowered(p.before, p.after):
-			u.lowered = append(u.lowered, *p.after)
+		case p.oldValue == nil:
+		case p.newValue == nil && p.oldValue.InRotation() && !isPlanned(p.oldValue.ID):
+			u.removed = append(u.removed, view.Removal{ID: p.oldValue.ID})
+		case p.newValue != nil && healthLoweredWeight(p.oldValue, p.newValue):
+			u.lowered = append(u.lowered, *p.newValue)
 		}
 	}
 	return u
 }
 
 // Any reports whether there are urgent changes.
-func (u *UrgentChanges) Any() bool { return u.tripped || len(u.removed)+len(u.lowered) > 0 }
+func (u *UrgentChanges) Any() bool { return u.guardActivated || len(u.removed)+len(u.lowered) > 0 }
 
 // View returns the published view with only the urgent changes applied.
 func (u *UrgentChanges) View() *view.Service {
@@ -78,24 +77,23 @@ func (u *UrgentChanges) View() *view.Service {
 		return p
 	}
 	out := &view.Service{Name: u.target.Name, Deleted: p.Deleted, Empty: p.Empty, Attributes: p.Attributes, Zones: p.Zones}
-	out.Endpoints = Merge(p.Endpoints, u.lowered, u.removed)
-	if u.tripped { // include the endpoints that the guard restores
-		out.Endpoints, out.Zones = Merge(out.Endpoints, u.target.Endpoints, nil), u.target.Zones
+	out.Endpoints = MergeEndpoints(p.Endpoints, u.lowered, u.removed)
+	if u.guardActivated { // include the endpoints that the fraction guard restores
+		out.Endpoints, out.Zones = MergeEndpoints(out.Endpoints, u.target.Endpoints, nil), u.target.Zones
 	}
 	return out
 }
 
-// lowered reports whether an endpoint lost weight because of its health: its weight fell, and it is
-// degraded, has a new health verdict or now gets no traffic at all.
-func lowered(before, after *view.Endpoint) bool {
-	return after.Weight < before.Weight &&
-		(after.Verdict == view.Degraded || after.Verdict != before.Verdict || after.Weight == 0)
+// healthLoweredWeight reports whether an endpoint's weight fell because of its health.
+func healthLoweredWeight(oldValue, newValue *view.Endpoint) bool {
+	return newValue.Weight < oldValue.Weight &&
+		(newValue.Verdict == view.Degraded || newValue.Verdict != oldValue.Verdict || newValue.Weight == 0)
 }
 
-// newlyTripped reports whether any zone has just hit the limit on ejecting unhealthy endpoints.
-func newlyTripped(before, after []view.ZoneStatus) bool {
-	return slices.ContainsFunc(after, func(a view.ZoneStatus) bool {
-		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneStatus) bool {
+// fractionGuardActivated reports whether the fraction guard has become active in any zone.
+func fractionGuardActivated(oldZones, newZones []view.ZoneStatus) bool {
+	return slices.ContainsFunc(newZones, func(a view.ZoneStatus) bool {
+		return a.DegradedConfidence && !slices.ContainsFunc(oldZones, func(b view.ZoneStatus) bool {
 			return b.Group == a.Group && b.Zone == a.Zone && b.DegradedConfidence
 		})
 	})

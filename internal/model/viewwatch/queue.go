@@ -11,38 +11,38 @@ import (
 
 // Queue delivers views to one consumer from its own goroutine, queuing at most one per service.
 type Queue struct {
-	watch   *Watch
-	in, out *Consumer  // in enqueues the Watch's events; out is the subscriber
-	changed *sync.Cond // on Watch.mu, which guards the fields below
+	watch                *Watch
+	enqueuer, subscriber *Consumer  // the Watch calls enqueuer; the goroutine calls subscriber
+	changed              *sync.Cond // on Watch.mu, which guards the fields below
 
-	pending                  map[string]change
-	urgent, deferred         []string          // the keys of pending
+	pending                  map[string]pendingChange
+	urgent, deferred         []string          // services in pending; urgent ones are delivered first
 	processed                map[string]update // last view delivered, by service
-	beginPending, endPending bool              // events that are still to be delivered
+	beginPending, endPending bool              // a call to subscriber.Begin or subscriber.End is queued
 	closed                   bool
 }
 
-// change combines the events for one service that a consumer has not received yet.
-type change struct {
+// pendingChange combines the events for one service that a consumer has not received yet.
+type pendingChange struct {
 	kind      viewdiff.ChangeKind
 	forgotten bool // the view was dropped, so Forget must be called first
 }
 
-// Subscribe adds a consumer that may block without delaying the publisher or other consumers. It
-// starts with the current views. If it falls behind, it receives only the latest view of each
-// service, with the combined kinds of the changes, and urgent changes first.
+// Subscribe adds a consumer that runs on its own goroutine, and so may block. The consumer first
+// receives the current views. If it falls behind, each service's updates are merged into one, and
+// urgent updates are delivered first.
 func (w *Watch) Subscribe(c Consumer) *Queue {
 	q := &Queue{
-		watch: w, out: c.withDefaults(), changed: sync.NewCond(&w.mu),
-		pending: map[string]change{}, processed: map[string]update{},
+		watch: w, subscriber: c.withDefaults(), changed: sync.NewCond(&w.mu),
+		pending: map[string]pendingChange{}, processed: map[string]update{},
 	}
-	q.in = &Consumer{
+	q.enqueuer = &Consumer{
 		Begin: func(view.Epoch) {
 			q.beginPending = true
 			q.changed.Broadcast()
 		},
-		Publish: func(v *view.Service, kind viewdiff.ChangeKind) { q.add(v.Name, change{kind: kind}) },
-		Forget:  func(service string) { q.add(service, change{forgotten: true}) },
+		Publish: func(v *view.Service, kind viewdiff.ChangeKind) { q.enqueue(v.Name, pendingChange{kind: kind}) },
+		Forget:  func(service string) { q.enqueue(service, pendingChange{forgotten: true}) },
 		End: func() {
 			q.beginPending, q.endPending, q.urgent, q.deferred = false, true, nil, nil
 			clear(q.pending)
@@ -52,12 +52,13 @@ func (w *Watch) Subscribe(c Consumer) *Queue {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.queues = append(w.queues, q)
-	w.attachLocked(q.in)
-	go q.run()
+	w.attachLocked(q.enqueuer)
+	go q.deliverLoop()
 	return q
 }
 
-func (q *Queue) add(service string, c change) {
+// enqueue merges c into the service's undelivered change. The caller must hold Watch.mu.
+func (q *Queue) enqueue(service string, c pendingChange) {
 	old, queued := q.pending[service]
 	if c.kind.Urgent() && !old.kind.Urgent() {
 		q.urgent = append(q.urgent, service)
@@ -65,11 +66,12 @@ func (q *Queue) add(service string, c change) {
 	} else if !queued {
 		q.deferred = append(q.deferred, service)
 	}
-	q.pending[service] = change{old.kind | c.kind, old.forgotten || c.forgotten}
+	q.pending[service] = pendingChange{old.kind | c.kind, old.forgotten || c.forgotten}
 	q.changed.Broadcast()
 }
 
-func (q *Queue) run() {
+// deliverLoop passes queued events to the consumer until the queue is closed.
+func (q *Queue) deliverLoop() {
 	q.watch.mu.Lock()
 	defer q.watch.mu.Unlock()
 	for !q.closed {
@@ -77,40 +79,40 @@ func (q *Queue) run() {
 		case q.endPending:
 			q.endPending = false
 			clear(q.processed)
-			q.unlocked(q.out.End)
+			q.callUnlocked(q.subscriber.End)
 		case q.beginPending:
 			q.beginPending = false
-			q.unlocked(func() { q.out.Begin(epoch) })
+			q.callUnlocked(func() { q.subscriber.Begin(epoch) })
 		case len(q.urgent) > 0:
-			q.processFirst(&q.urgent)
+			q.deliverNext(&q.urgent)
 		case len(q.deferred) > 0:
-			q.processFirst(&q.deferred)
+			q.deliverNext(&q.deferred)
 		default:
 			q.changed.Wait()
 		}
 	}
 }
 
-// processFirst removes the first service from list and delivers its pending change to the consumer.
-func (q *Queue) processFirst(list *[]string) {
-	service := (*list)[0]
-	*list = (*list)[1:]
+// deliverNext pops the first of serviceQueue and delivers that service's change to the consumer.
+func (q *Queue) deliverNext(serviceQueue *[]string) {
+	service := (*serviceQueue)[0]
+	*serviceQueue = (*serviceQueue)[1:]
 	c, u := q.pending[service], q.watch.latest[service]
 	delete(q.pending, service)
 	if c.forgotten {
 		delete(q.processed, service)
-		q.unlocked(func() { q.out.Forget(service) })
+		q.callUnlocked(func() { q.subscriber.Forget(service) })
 	}
 	if u.view != nil && !q.closed {
-		q.unlocked(func() { q.out.Publish(u.view, c.kind) })
+		q.callUnlocked(func() { q.subscriber.Publish(u.view, c.kind) })
 		q.processed[service] = u
-		q.watch.confirmLocked(service)
+		q.watch.notifyDeliveredLocked(service)
 		q.changed.Broadcast()
 	}
 }
 
-// unlocked releases the Watch's lock while it calls f.
-func (q *Queue) unlocked(f func()) {
+// callUnlocked releases the Watch's lock while it calls f.
+func (q *Queue) callUnlocked(f func()) {
 	q.watch.mu.Unlock()
 	defer q.watch.mu.Lock()
 	f()
@@ -134,9 +136,9 @@ func (q *Queue) Close() {
 	defer w.mu.Unlock()
 	q.closed = true
 	q.changed.Broadcast()
-	w.consumers = slices.DeleteFunc(w.consumers, func(c *Consumer) bool { return c == q.in })
+	w.consumers = slices.DeleteFunc(w.consumers, func(c *Consumer) bool { return c == q.enqueuer })
 	w.queues = slices.DeleteFunc(w.queues, func(other *Queue) bool { return other == q })
 	for service := range w.latest {
-		w.confirmLocked(service)
+		w.notifyDeliveredLocked(service)
 	}
 }

@@ -12,17 +12,17 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Consumer holds the callbacks that a Watch runs, one at a time, when its methods of the same names
-// are called. Only Publish is required. Views are shared and must not be modified.
+// Consumer holds the callbacks that receive view updates from a Watch. They run one at a time, and
+// only Publish is required. Views are shared and must not be modified.
 type Consumer struct {
-	Begin   func(view.Epoch)
-	Publish func(*view.Service, viewdiff.ChangeKind)
-	Forget  func(service string)
-	End     func()
+	Begin   func(view.Epoch)                         // views now come from the leader with this epoch
+	Publish func(*view.Service, viewdiff.ChangeKind) // a service has a new view
+	Forget  func(service string)                     // the service's view was dropped
+	End     func()                                   // leadership was lost, and all views were dropped
 }
 
-// Watch holds each service's latest endpoint list (view) and passes updates on to consumers. The zero
-// value is ready, and it is safe for concurrent use.
+// Watch holds each service's latest view and passes updates on to consumers. The zero value is ready
+// to use, and it is safe for concurrent use.
 type Watch struct {
 	// AllowEarlierEpochs lets a relay publish cached views from before the current epoch.
 	AllowEarlierEpochs bool
@@ -38,13 +38,13 @@ type Watch struct {
 
 // update is a published view and its position in the order of publication.
 type update struct {
-	view      *view.Service
-	sequence  uint64
-	delivered func() // optional; called once all consumers have processed view
+	view        *view.Service
+	sequence    uint64
+	onDelivered func() // optional; called once all consumers have processed view
 }
 
-// Attach adds a consumer that runs on the publisher's goroutine, before those added later. It is
-// for in-memory state that must not lag: c must not wait for I/O or call the Watch.
+// Attach adds a consumer that is called synchronously on each update, in order of attachment. Use it
+// for in-memory state that must not lag. c must not wait for I/O or call the Watch.
 func (w *Watch) Attach(c Consumer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -74,9 +74,9 @@ func (w *Watch) attachLocked(c *Consumer) {
 	}
 }
 
-// Begin starts accepting views from the leader with epoch e. It drops views that came from another
-// incarnation of the store, such as the one before it was recreated.
-func (w *Watch) Begin(e view.Epoch) {
+// BeginTerm starts accepting views from the leader with epoch e. It drops any views from another store
+// incarnation.
+func (w *Watch) BeginTerm(e view.Epoch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if e == w.epoch {
@@ -108,38 +108,39 @@ func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
 	}
 }
 
-// Deliver is like Publish, but does not check v's epoch or version. The delivered callback runs once
-// every consumer has caught up to v, unless the slowest one skips straight to a later view. It may
-// run more than once, and must not call the Watch.
-func (w *Watch) Deliver(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
+// Deliver sends v to all consumers without checking its epoch or version.
+//
+// onDelivered is called when the slowest consumer has processed v, so it is not called if that
+// consumer skips v. It must be idempotent and must not call the Watch.
+func (w *Watch) Deliver(v *view.Service, kind viewdiff.ChangeKind, onDelivered func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.deliverLocked(v, kind, delivered)
+	w.deliverLocked(v, kind, onDelivered)
 }
 
-func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
+func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, onDelivered func()) {
 	if w.latest == nil {
 		w.latest = map[string]update{}
 	}
 	w.sequence++
-	w.latest[v.Name] = update{v, w.sequence, delivered}
+	w.latest[v.Name] = update{v, w.sequence, onDelivered}
 	for _, c := range w.consumers {
 		c.Publish(v, kind)
 	}
-	w.confirmLocked(v.Name)
+	w.notifyDeliveredLocked(v.Name)
 }
 
-// confirmLocked finds the newest view of the service that every consumer has processed, and runs the
-// callback that was passed to Deliver with it.
-func (w *Watch) confirmLocked(service string) {
+// notifyDeliveredLocked runs the onDelivered callback of the service's newest view that every
+// consumer has reached.
+func (w *Watch) notifyDeliveredLocked(service string) {
 	oldest := w.latest[service]
 	for _, q := range w.queues {
 		if u := q.processed[service]; u.sequence < oldest.sequence {
 			oldest = u
 		}
 	}
-	if oldest.delivered != nil {
-		oldest.delivered()
+	if oldest.onDelivered != nil {
+		oldest.onDelivered()
 	}
 }
 
@@ -159,9 +160,9 @@ func (w *Watch) forgetLocked(service string) {
 	}
 }
 
-// End drops all views and accepts none until the next Begin. It means that this process has lost
+// EndTerm drops all views and accepts none until the next Begin. It means that this process has lost
 // leadership, not that the services are gone.
-func (w *Watch) End() {
+func (w *Watch) EndTerm() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.epoch, w.latest = view.Epoch{}, nil

@@ -75,13 +75,13 @@ func TestSubscribe_BlockedConsumerCatchesUp(t *testing.T) {
 		}, "-a a2"},
 		"new term": {func(w *Watch) {
 			w.Publish(at("a", 2), viewdiff.Adds)
-			w.End()
+			w.EndTerm()
 			w.Publish(at("a", 3), viewdiff.Adds)
-			w.Begin(epoch)
+			w.BeginTerm(epoch)
 			w.Publish(at("b", 4), viewdiff.Adds)
 		}, "end begin b4"},
 		"new incarnation": {func(w *Watch) {
-			w.Begin(view.Epoch{Incarnation: "j", Number: 1})
+			w.BeginTerm(view.Epoch{Incarnation: "j", Number: 1})
 			w.Publish(at("b", 2), viewdiff.Adds)
 		}, "begin -a"},
 		"replay": {func(w *Watch) { w.Publish(at("a", 1), viewdiff.Adds) }, ""},
@@ -89,7 +89,7 @@ func TestSubscribe_BlockedConsumerCatchesUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var w Watch
-				w.Begin(epoch)
+				w.BeginTerm(epoch)
 				w.Publish(at("a", 1), viewdiff.Adds)
 				slow := &recorder{gate: make(chan struct{})}
 				defer w.Subscribe(slow.consumer()).Close()

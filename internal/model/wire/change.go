@@ -12,23 +12,23 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeProto encodes a view change. welcome is the leader epoch sent in the stream's handshake; the
-// change's epoch is omitted if it is the same.
-func ChangeProto(c viewdiff.Change, welcome view.Epoch) *pb.ViewChange {
+// ChangeProto encodes a view change. It omits the change's epoch if that equals handshakeEpoch, which
+// the receiver already has.
+func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 	p := &pb.ViewChange{
 		Service: c.Service, BaseEpoch: c.Base.Epoch, BaseCounter: c.Base.Counter, Counter: c.To.Counter,
 		Deleted: c.Deleted, Empty: c.Empty, Shed: c.Shed, Kind: uint32(c.Kind),
-		Put: convert(c.Put, endpointProto), Removed: convert(c.Removed, removalProto),
-		Zones: convert(c.Zones, zoneStatusProto), ZonesUnchanged: c.SameZones, Digest: c.Digest.Bytes(),
+		Put: mapSlice(c.Put, endpointProto), Removed: mapSlice(c.Removed, removalProto),
+		Zones: mapSlice(c.Zones, zoneStatusProto), ZonesUnchanged: c.SameZones, Digest: c.Digest.Bytes(),
 	}
-	if c.Epoch != welcome {
+	if c.Epoch != handshakeEpoch {
 		p.Epoch = EpochProto(c.Epoch)
 	}
 	if a := c.Attributes; a != nil {
 		p.Attributes = withUnknownFields(a.Unrecognized, &pb.ViewAttributes{
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
-			Tags: convert(a.Tags, tagProto), Shares: convert(a.Shares, shareProto),
+			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
 		})
 	}
 	return p
@@ -46,8 +46,8 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		Service: p.Service, Epoch: e, Digest: viewdiff.DigestFromBytes([16]byte(p.Digest)),
 		To:      view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.Counter},
 		Deleted: p.Deleted, Empty: p.Empty, Shed: p.Shed, Kind: viewdiff.ChangeKind(p.Kind),
-		Put: convert(p.Put, decodeEndpoint), Removed: convert(p.Removed, decodeRemoval),
-		Zones: convert(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
+		Put: mapSlice(p.Put, decodeEndpoint), Removed: mapSlice(p.Removed, decodeRemoval),
+		Zones: mapSlice(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
 	}
 	if p.BaseCounter != 0 {
 		c.Base = view.Version{Region: region, Incarnation: e.Incarnation, Epoch: p.BaseEpoch, Counter: p.BaseCounter}
@@ -56,7 +56,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		c.Attributes = &view.Attributes{
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
-			Tags: convert(a.Tags, decodeTag), Shares: convert(a.Shares, decodeShare), Unrecognized: unknownFields(a),
+			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare), Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil
@@ -121,7 +121,6 @@ func unknownFields(m proto.Message) view.RawFields {
 	return view.RawFields(m.ProtoReflect().GetUnknown())
 }
 
-// withUnknownFields attaches unrecognized fields to m.
 func withUnknownFields[M proto.Message](f view.RawFields, m M) M {
 	if f != "" {
 		m.ProtoReflect().SetUnknown([]byte(f))
@@ -129,13 +128,45 @@ func withUnknownFields[M proto.Message](f view.RawFields, m M) M {
 	return m
 }
 
-// convert applies f to each element. The result is nil if in is empty.
-func convert[A, B any](in []A, f func(A) B) []B {
-	out := slices.Grow([]B(nil), len(in))
-	for i := range in {
-		out = append(out, f(in[i]))
+// mapSlice applies f to each item. It returns nil if there are none.
+func mapSlice[A, B any](items []A, f func(A) B) []B {
+	out := slices.Grow([]B(nil), len(items))
+	for i := range items {
+		out = append(out, f(items[i]))
 	}
 	return out
 }
 
 func clampUint32(n int) uint32 { return uint32(max(0, min(math.MaxUint32, n))) }
+
+// ResolvedProto encodes a view as a ResolveResponse. The caller fills in where the view came from and
+// how old it is.
+func ResolvedProto(v *view.Service) *pb.ResolveResponse {
+	m := &pb.ResolveResponse{
+		Service: v.Name, Version: VersionText(v.Version), Incarnation: v.Version.Incarnation,
+		Deleted: v.Deleted, Empty: v.Empty, Zones: mapSlice(v.Zones, zoneStatusProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
+		Shares: mapSlice(v.Shares, shareProto), Tags: mapSlice(v.Tags, tagProto),
+		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
+	}
+	for i := range v.Endpoints {
+		m.Endpoints = append(m.Endpoints, ResolvedEndpointProto(&v.Endpoints[i]))
+	}
+	return m
+}
+
+// VersionText formats v as EPOCH/COUNTER, or returns "" for the zero version.
+func VersionText(v view.Version) string {
+	if v.IsZero() {
+		return ""
+	}
+	return fmt.Sprintf("%d/%d", v.Epoch, v.Counter)
+}
+
+// ResolvedEndpointProto encodes an endpoint for the resolve and agent APIs.
+func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
+	return &pb.ResolvedEndpoint{
+		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
+		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
+		Region: e.Region, RemovalReason: e.RemovalReason.String(),
+	}
+}

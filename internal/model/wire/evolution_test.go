@@ -42,7 +42,7 @@ func TestChange_DigestCoversKnownAndUnrecognizedFields(t *testing.T) {
 }
 
 func TestRoute_UnrecognizedFieldsSurviveTheCache(t *testing.T) {
-	p := prototest.Newer(t, &pb.Route{})
+	p := prototest.FillAsNewerServer(t, &pb.Route{})
 	b, err := json.Marshal(wire.Route(p))
 	var r routetable.Route
 	if err := errors.Join(err, json.Unmarshal(b, &r)); err != nil {
@@ -60,7 +60,7 @@ func TestRoute_UnrecognizedFieldsSurviveTheCache(t *testing.T) {
 func TestReparseRoute_DecodesFieldsCachedBeforeAnUpgrade(t *testing.T) {
 	field := prototest.Bytes(t, &pb.Route{Revoked: []*pb.SlotRange{{Revision: "r", End: 1}}})
 	cached := routetable.Route{Service: "a", Unrecognized: view.RawFields(field)}
-	if r := wire.ReparseRoute(cached); !r.Revokes("r.0") || routetable.DigestOf(r) != routetable.DigestOf(cached) {
+	if r := wire.ReparseRoute(cached); !r.IsRevoked("r.0") || routetable.DigestOf(r) != routetable.DigestOf(cached) {
 		t.Errorf("got %+v", r)
 	}
 }

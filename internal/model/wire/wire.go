@@ -125,7 +125,7 @@ func DeltaProto(d routetable.Delta) *pb.RouteDelta {
 	return &pb.RouteDelta{
 		Base: VersionProto(d.Base), To: VersionProto(d.To), Epoch: EpochProto(d.Epoch),
 		Dropped: d.Dropped, Digest: d.Digest.String(),
-		Changed: convert(d.Changed, RouteProto),
+		Changed: mapSlice(d.Changed, RouteProto),
 	}
 }
 
@@ -133,7 +133,7 @@ func DeltaProto(d routetable.Delta) *pb.RouteDelta {
 func Delta(p *pb.RouteDelta) (routetable.Delta, error) {
 	d := routetable.Delta{
 		Base: Version(p.GetBase()), To: Version(p.GetTo()), Epoch: Epoch(p.GetEpoch()),
-		Dropped: NilIfEmpty(p.GetDropped()), Changed: convert(p.GetChanged(), Route),
+		Dropped: NilIfEmpty(p.GetDropped()), Changed: mapSlice(p.GetChanged(), Route),
 	}
 	var err error
 	if d.Digest, err = viewdiff.ParseDigest(p.GetDigest()); err != nil {

@@ -34,19 +34,16 @@ func (e *DeniedError) Error() string {
 	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", e.Service, e.Caller, e.Service)
 }
 
-// Check returns a [*DeniedError] unless the caller may subscribe to, resolve and report on the
-// service. Entries of allowed are ROLE/NAME or agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *.
-// An empty list allows everyone.
-//
-// Operators, relays and gateways are always allowed: a relay authorizes its own subscribers, and
-// routes determine what a gateway serves. An agent is allowed if any of its workloads is, because
-// only the agent can distinguish them.
-func Check(c Caller, service string, allowed []string) error {
+// Check returns a [*DeniedError] unless c may use the service. Each allowList entry is ROLE/NAME or
+// agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *. An empty list allows everyone. Operators,
+// relays and gateways are always allowed.
+func Check(c Caller, service string, allowList []string) error {
+	// A relay authorizes its own subscribers, and routes determine what a gateway serves.
 	switch {
-	case len(allowed) == 0, c.Role == "relay", c.Role == "gateway", c.Role == "operator":
+	case len(allowList) == 0, c.Role == "relay", c.Role == "gateway", c.Role == "operator":
 		return nil
 	}
-	for _, entry := range allowed {
+	for _, entry := range allowList {
 		if c.matchesAllowEntry(entry) {
 			return nil
 		}

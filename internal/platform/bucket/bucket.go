@@ -56,17 +56,17 @@ func RetainedUntil(name string) (time.Time, bool) {
 	return day.AddDate(0, 0, 1), err == nil
 }
 
-// Maximum lengths, in bytes, of a name and of each slash-separated part.
+// Maximum lengths of a blob name and of each slash-separated segment in it.
 const (
-	MaxName = 512
-	MaxPart = 200
+	MaxNameBytes    = 512
+	MaxSegmentBytes = 200
 )
 
-// CheckName returns an error wrapping ErrBadName unless name is 1 to MaxName bytes of UTF-8 without
-// control characters, and each part has 1 to MaxPart bytes and is neither "." nor "..".
+// CheckName returns an error wrapping ErrBadName unless name is a valid blob name. A name is a UTF-8
+// path within the length limits, with no control characters and no empty, "." or ".." segments.
 func CheckName(name string) error {
-	if name == "" || len(name) > MaxName || !utf8.ValidString(name) {
-		return fmt.Errorf("%w: must be 1 to %d bytes of UTF-8, got %q", ErrBadName, MaxName, name)
+	if name == "" || len(name) > MaxNameBytes || !utf8.ValidString(name) {
+		return fmt.Errorf("%w: must be 1 to %d bytes of UTF-8, got %q", ErrBadName, MaxNameBytes, name)
 	}
 	for _, r := range name {
 		if r < ' ' || r == 0x7f {
@@ -74,8 +74,8 @@ func CheckName(name string) error {
 		}
 	}
 	for part := range strings.SplitSeq(name, "/") {
-		if part == "" || part == "." || part == ".." || len(part) > MaxPart {
-			return fmt.Errorf("%w: each path segment must be 1 to %d bytes and not . or .., got %q", ErrBadName, MaxPart, name)
+		if part == "" || part == "." || part == ".." || len(part) > MaxSegmentBytes {
+			return fmt.Errorf("%w: each path segment must be 1 to %d bytes and not . or .., got %q", ErrBadName, MaxSegmentBytes, name)
 		}
 	}
 	return nil

@@ -44,7 +44,7 @@ func (c *Credential) Verifier(now time.Time) Verifier {
 }
 
 // Parse decodes and validates the contents of a credential's files. Errors wrap ErrInvalid.
-func (l Layout) Parse(f Files) (*Credential, error) {
+func (l FileNames) Parse(f Files) (*Credential, error) {
 	key, err := ParseKey(f.Key)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, l.Key, err)

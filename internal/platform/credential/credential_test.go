@@ -38,7 +38,7 @@ func issue(t *testing.T, a *identity.CA, id identity.ID) credential.Files {
 	if err != nil {
 		t.Fatal(err)
 	}
-	csr, err := key.Request()
+	csr, err := key.NewCSR()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,8 +16,9 @@ import (
 // files. They are replaced one by one, so they may briefly not match each other.
 const replaceTimeout = time.Second
 
-// Dir is the credential directory of a caller or service. It reloads the files when they change.
-// Its accessors return zero values until a credential is loaded. It is safe for concurrent use.
+// Dir is a directory that holds an application's TLS key and certificates. It reloads the files when
+// they change. Its accessors return zero values until a credential is loaded. It is safe for
+// concurrent use.
 type Dir struct {
 	dir string
 
@@ -50,7 +51,7 @@ func (d *Dir) Reload() error {
 		return d.err
 	}
 	d.stats = stats
-	switch c, err := callerLayout.Read(d.dir); {
+	switch c, err := defaultFileNames.Read(d.dir); {
 	case errors.Is(err, ErrInvalid):
 		d.err = fmt.Errorf("cannot use the identity in %s: %w: reissue it with "+
 			"`fairlead identity caller NAME --out DIR --force --reissue`", d.dir, err)
@@ -91,7 +92,7 @@ func (d *Dir) Install(certPEM, bundlePEM []byte) error {
 	if err != nil {
 		return err
 	}
-	c, err := callerLayout.Parse(Files{Key: key, Cert: certPEM, Bundle: bundlePEM})
+	c, err := defaultFileNames.Parse(Files{Key: key, Cert: certPEM, Bundle: bundlePEM})
 	if err != nil {
 		return err
 	}
@@ -104,8 +105,8 @@ func (d *Dir) Install(certPEM, bundlePEM []byte) error {
 	return d.Reload()
 }
 
-// field returns the value that get extracts from d's credential, or zero if none is loaded.
-func field[T any](d *Dir, get func(*Credential) T) (value T) {
+// credentialField returns the value that get extracts from d's credential, or zero if none is loaded.
+func credentialField[T any](d *Dir, get func(*Credential) T) (value T) {
 	if c, err := d.Current(); err == nil {
 		value = get(c)
 	}
@@ -113,25 +114,25 @@ func field[T any](d *Dir, get func(*Credential) T) (value T) {
 }
 
 // ID returns the SPIFFE ID.
-func (d *Dir) ID() string { return field(d, (*Credential).ID) }
+func (d *Dir) ID() string { return credentialField(d, (*Credential).ID) }
 
 // Role returns the role in the SPIFFE ID: caller, service or agent.
 func (d *Dir) Role() string {
-	return field(d, func(c *Credential) string { return subjectOf(c.Leaf).role })
+	return credentialField(d, func(c *Credential) string { return subjectOf(c.Leaf).role })
 }
 
 // Name returns the name in the SPIFFE ID.
 func (d *Dir) Name() string {
-	return field(d, func(c *Credential) string { return subjectOf(c.Leaf).name })
+	return credentialField(d, func(c *Credential) string { return subjectOf(c.Leaf).name })
 }
 
 // NotAfter returns the certificate's expiry time.
 func (d *Dir) NotAfter() time.Time {
-	return field(d, func(c *Credential) time.Time { return c.Leaf.NotAfter })
+	return credentialField(d, func(c *Credential) time.Time { return c.Leaf.NotAfter })
 }
 
 // RenewAt returns the time at which renewal is due.
-func (d *Dir) RenewAt() time.Time { return field(d, (*Credential).RenewAt) }
+func (d *Dir) RenewAt() time.Time { return credentialField(d, (*Credential).RenewAt) }
 
 // Managed reports whether a Fairlead host renews the credential, so that this process need not.
 func (d *Dir) Managed() bool {

@@ -18,11 +18,12 @@ const (
 	FileManaged = "managed"    // present if a host renews the credential for its instances
 )
 
-var callerLayout = Layout{Key: FileKey, Cert: FileCert, Bundle: FileBundle, publicCerts: true}
+// defaultFileNames applies to the credentials of applications: the caller and service roles.
+var defaultFileNames = FileNames{Key: FileKey, Cert: FileCert, Bundle: FileBundle, publicCerts: true}
 
-// Layout names the files in which a credential is stored. If Bundle is empty, the CA certificates
-// follow the leaf in the Cert file, so both are replaced atomically and are presented to peers.
-type Layout struct {
+// FileNames names the files that store a credential. If Bundle is empty, the CA certificates are
+// stored in the Cert file, after the leaf. They are then replaced and sent to peers along with it.
+type FileNames struct {
 	Key, Cert, Bundle string
 
 	publicCerts bool // other users may have access to Cert and Bundle
@@ -39,7 +40,7 @@ type Files struct {
 type Owner struct{ UID, GID int }
 
 // Read loads and validates the credential in dir. A missing file is reported as ErrNotFound.
-func (l Layout) Read(dir string) (*Credential, error) {
+func (l FileNames) Read(dir string) (*Credential, error) {
 	var parts [3][]byte
 	for i, name := range []string{l.Key, l.Cert, l.Bundle} {
 		if name == "" {
@@ -76,7 +77,7 @@ func ReadPrivate(path string) ([]byte, error) {
 
 // Write validates f and stores it in dir, which is created if necessary. Each file is replaced
 // atomically, and the certificate is written last.
-func (l Layout) Write(dir string, f Files) error {
+func (l FileNames) Write(dir string, f Files) error {
 	mode := fs.FileMode(0o700)
 	if f.Owner != nil {
 		mode = 0o711 // the owner of the files does not own the directory
@@ -106,19 +107,19 @@ func (l Layout) Write(dir string, f Files) error {
 	return nil
 }
 
-// Write stores the credential of a caller or service in dir. See [Layout.Write].
-func (f Files) Write(dir string) error { return callerLayout.Write(dir, f) }
+// Write validates the credential and stores it in dir under the default file names.
+func (f Files) Write(dir string) error { return defaultFileNames.Write(dir, f) }
 
 // Load reads and validates the credential of a caller or service.
 func Load(dir string) (Files, error) {
-	c, err := callerLayout.Read(dir)
+	c, err := defaultFileNames.Read(dir)
 	if err != nil {
 		return Files{}, fmt.Errorf("cannot read the identity in %s: %w", dir, err)
 	}
 	return c.files, nil
 }
 
-// Exists reports whether dir contains any part of the credential of a caller or service.
+// Exists reports whether dir contains a key, certificate or CA bundle under its default file name.
 func Exists(dir string) (bool, error) {
 	for _, name := range []string{FileKey, FileCert, FileBundle} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {

@@ -54,8 +54,8 @@ func ParseKey(content []byte) (Key, error) {
 // Matches reports whether cert was issued for this key.
 func (k Key) Matches(cert *x509.Certificate) bool { return k.Private.PublicKey.Equal(cert.PublicKey) }
 
-// Request returns a PEM certificate request. It has no subject: the signer chooses the identity.
-func (k Key) Request() ([]byte, error) {
+// NewCSR returns a PEM certificate request. It has no subject: the signer chooses the identity.
+func (k Key) NewCSR() ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, k.Private)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create a certificate request: %w", err)
@@ -63,8 +63,8 @@ func (k Key) Request() ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemCSR, Bytes: der}), nil
 }
 
-// ParseRequest decodes a certificate request and checks that it is signed by its P-256 key.
-func ParseRequest(content []byte) (*x509.CertificateRequest, error) {
+// ParseCSR decodes a certificate request and checks that it is signed by its P-256 key.
+func ParseCSR(content []byte) (*x509.CertificateRequest, error) {
 	csr, err := parseSinglePEMBlock(content, pemCSR, x509.ParseCertificateRequest)
 	if err != nil {
 		return nil, fmt.Errorf("cannot parse certificate request: %w", err)

@@ -55,7 +55,7 @@ func Renew(ctx context.Context, s Store, sign SignFunc) error {
 	if err != nil {
 		return err
 	}
-	csr, err := c.Key.Request()
+	csr, err := c.Key.NewCSR()
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Backdate is how long before its issue a certificate becomes valid, to tolerate clock skew.
+// Backdate is subtracted from a new certificate's start time, to tolerate clock skew.
 const Backdate = 5 * time.Minute
 
 var (
@@ -111,7 +111,8 @@ func newCertPool(certs []*x509.Certificate) *x509.CertPool {
 
 type spiffeSubject struct{ role, name string }
 
-// subjectOf returns the role and name in c's SPIFFE ID. Both are empty if c has any other URI.
+// subjectOf returns the role and name in c's SPIFFE ID. Both are empty unless that ID is c's only
+// URI.
 func subjectOf(c *x509.Certificate) (s spiffeSubject) {
 	if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" && c.URIs[0].Host != "" {
 		s.role, s.name, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Path, "/"), "/")

@@ -33,19 +33,19 @@ func Check(version int) error {
 	age, action := "a newer", "upgrade this binary"
 	if version < Version {
 		age, action = "an older", "there is no migration, so start with empty storage, "+
-			"join roles with new tokens and deploy your services again"
+			"rejoin hosts and other components with new tokens and deploy your services again"
 	}
 	return fmt.Errorf("%w: %s Fairlead wrote version %d, but this one requires version %d. Nothing was changed; %s",
 		ErrIncompatible, age, version, Version, action)
 }
 
-// CheckDataDir checks the format version of each role's subdirectory of the directory data, without
-// modifying anything. It skips unreadable ones, which may belong to other users' processes.
-func CheckDataDir(data string) error {
+// CheckDataDir checks the format version of each role's subdirectory of dataDir, without modifying
+// anything. It skips unreadable ones, which may belong to other users' processes.
+func CheckDataDir(dataDir string) error {
 	for _, pattern := range []string{"control", "gateway/*", "host/*", "relay/*", "agent/*", "prober/*"} {
-		dirs, _ := fs.Glob(os.DirFS(data), pattern) // the patterns are valid
+		dirs, _ := fs.Glob(os.DirFS(dataDir), pattern) // the patterns are valid
 		for _, dir := range dirs {
-			if err := checkRoleDir(filepath.Join(data, dir)); errors.Is(err, ErrIncompatible) {
+			if err := checkRoleDir(filepath.Join(dataDir, dir)); errors.Is(err, ErrIncompatible) {
 				return err
 			}
 		}

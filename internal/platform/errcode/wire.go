@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The code, hint and reason are sent in a google.rpc.ErrorInfo detail, because the RPC status alone
-// cannot distinguish Superseded from NeedsOperator.
+// The domain and metadata keys of the google.rpc.ErrorInfo detail that carries an Error over RPC. The
+// detail is needed because several Codes share one RPC status.
 const (
 	detailDomain = "fairlead"
 	detailHint   = "hint"
@@ -33,8 +33,7 @@ func ToConnect(err error) *connect.Error {
 	return out
 }
 
-// FromConnect converts an error from a Connect client to an [Error]. Without a Fairlead error detail,
-// the code is derived as by [CodeOf].
+// FromConnect converts an error from a Connect client to an [Error]. It returns nil if err is nil.
 func FromConnect(err error) error {
 	if err == nil {
 		return nil
@@ -55,7 +54,7 @@ func ToGRPC(err error) error {
 	return st.Err()
 }
 
-// FromGRPC is like [FromConnect], for an error from a gRPC client.
+// FromGRPC converts an error from a gRPC client to an [Error]. It returns nil if err is nil.
 func FromGRPC(err error) error { return FromConnect(err) }
 
 func (e *Error) toErrorInfo() *errdetails.ErrorInfo {
@@ -130,7 +129,7 @@ func codeFromWire(c connect.Code) Code {
 // fromWire decodes a Connect error or gRPC status. It returns nil if err is neither.
 func fromWire(err error) *Error {
 	if ce, ok := errors.AsType[*connect.Error](err); ok {
-		out := &Error{Code: codeFromWire(ce.Code()), Message: ce.Message(), cause: wireCause(err, ce.Code())}
+		out := &Error{Code: codeFromWire(ce.Code()), Message: ce.Message(), cause: withContextError(err, ce.Code())}
 		for _, d := range ce.Details() {
 			if v, verr := d.Value(); verr == nil {
 				out.readDetail(v)
@@ -143,7 +142,7 @@ func fromWire(err error) *Error {
 		return nil
 	}
 	code := connect.Code(st.Code())
-	out := &Error{Code: codeFromWire(code), Message: st.Message(), cause: wireCause(err, code)}
+	out := &Error{Code: codeFromWire(code), Message: st.Message(), cause: withContextError(err, code)}
 	for _, d := range st.Details() {
 		out.readDetail(d)
 	}
@@ -160,9 +159,9 @@ func (e *Error) readDetail(v any) {
 	e.Reason = info.GetMetadata()[detailReason]
 }
 
-// wireCause joins err with context.Canceled or context.DeadlineExceeded if the RPC status c reports a
-// cancellation or timeout, so that errors.Is recognizes it. Otherwise it returns err.
-func wireCause(err error, c connect.Code) error {
+// withContextError makes err match context.Canceled or context.DeadlineExceeded if the RPC status c
+// is a cancellation or timeout. Otherwise it returns err unchanged.
+func withContextError(err error, c connect.Code) error {
 	switch {
 	case c == connect.CodeCanceled && !errors.Is(err, context.Canceled):
 		return errors.Join(context.Canceled, err)

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// orphanTimeout limits the wait for a lock whose holder has exited. A killed process can leave a
-// child between fork and exec, which keeps the lock file open until it is next scheduled.
-const orphanTimeout = 5 * time.Second
+// deadHolderTimeout limits the wait for a file lock whose holder has exited. A child that the holder
+// had just forked keeps the lock until it calls exec.
+const deadHolderTimeout = 5 * time.Second
 
 // ErrLocked reports that another process holds a file lock.
 var ErrLocked = errors.New("in use by another process")
@@ -52,10 +52,10 @@ func LockPIDFile(path string) (*os.File, error) {
 	return f, nil
 }
 
-// TryLockPID locks f exclusively without modifying it. If f is already locked, it returns ErrLocked
-// with the holder's pid, read from f. If that process has exited, it first retries briefly.
+// TryLockPID takes an exclusive lock on the PID file f, without writing to it. If another process
+// holds the lock, the error wraps ErrLocked and includes the PID in the file.
 func TryLockPID(f *os.File) error {
-	for deadline := time.Now().Add(orphanTimeout); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(deadHolderTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := TryLock(f); !errors.Is(err, ErrLocked) {
 			return err
 		}
@@ -64,14 +64,15 @@ func TryLockPID(f *os.File) error {
 		if err != nil {
 			return ErrLocked
 		}
-		if !exited(pid) || time.Now().After(deadline) {
+		// Keep trying if the holder has exited, because its lock will soon be released.
+		if !processExited(pid) || time.Now().After(deadline) {
 			return fmt.Errorf("%w, with pid %d", ErrLocked, pid)
 		}
 	}
 }
 
-// exited reports whether the process no longer exists or is a zombie.
-func exited(pid int) bool {
+// processExited reports whether the process no longer exists or is a zombie.
+func processExited(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	_, state, _ := strings.Cut(string(stat), ") ")
 	return errors.Is(err, os.ErrNotExist) || strings.HasPrefix(state, "Z")

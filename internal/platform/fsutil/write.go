@@ -15,17 +15,17 @@ import (
 const TempPattern = ".new-*"
 
 // WriteFile atomically replaces path with data. See Write.
-func WriteFile(path string, data []byte) error { return Write(path, writeAll(data)) }
+func WriteFile(path string, data []byte) error { return Write(path, contentWriter(data)) }
 
-// Write atomically replaces path with a file that fill writes, and syncs the file and its
-// directory. The file has mode 0600 unless fill changes it. If fill fails, path is unchanged.
-// Concurrent writes to one path are safe: the last one wins.
-func Write(path string, fill func(*os.File) error) error {
+// Write atomically and durably replaces path with the file that writeContent produces. The file's
+// initial mode is 0600. If writeContent fails, path is unchanged. Concurrent writes to one path are
+// safe: the last one wins.
+func Write(path string, writeContent func(*os.File) error) error {
 	tmp, err := os.CreateTemp(filepath.Dir(path), TempPattern)
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	return commit(tmp, path, fill)
+	return writeAndRename(tmp, path, writeContent)
 }
 
 // RewriteFile atomically replaces path with data. Only one writer may use path at a time, because the
@@ -35,19 +35,19 @@ func RewriteFile(path string, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	return commit(tmp, path, writeAll(data))
+	return writeAndRename(tmp, path, contentWriter(data))
 }
 
-func writeAll(data []byte) func(*os.File) error {
+func contentWriter(data []byte) func(*os.File) error {
 	return func(f *os.File) error {
 		_, err := f.Write(data)
 		return err
 	}
 }
 
-// commit writes tmp with fill, syncs and closes it, and renames it to path.
-func commit(tmp *os.File, path string, fill func(*os.File) error) error {
-	err := fill(tmp)
+// writeAndRename calls writeContent on tmp, syncs and closes tmp, and renames it to path.
+func writeAndRename(tmp *os.File, path string, writeContent func(*os.File) error) error {
+	err := writeContent(tmp)
 	if err == nil {
 		err = tmp.Sync()
 	}

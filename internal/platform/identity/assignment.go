@@ -22,9 +22,10 @@ func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	return encoded + "." + base64.RawURLEncoding.EncodeToString(signature), nil
 }
 
-// VerifyAssignment checks that this CA signed token (see SignAssignment) and returns its payload.
+// VerifyAssignment checks that this CA signed a token that assigns an instance to a host, and returns
+// the token's payload.
 func (ca *CA) VerifyAssignment(token string) ([]byte, error) {
-	return verifyAssignment(token, ca.cert)
+	return verifySignedToken(token, ca.cert)
 }
 
 // VerifyAssignment checks that a trusted CA signed token, and returns the token's payload, which
@@ -34,10 +35,11 @@ func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return verifyAssignment(token, m.Bundle...)
+	return verifySignedToken(token, m.Bundle...)
 }
 
-func verifyAssignment(token string, roots ...*x509.Certificate) ([]byte, error) {
+// verifySignedToken checks that one of the root CAs signed token, and returns the token's payload.
+func verifySignedToken(token string, roots ...*x509.Certificate) ([]byte, error) {
 	payload, encoded, _ := strings.Cut(token, ".")
 	if signature, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
 		for _, cert := range roots {

@@ -40,8 +40,8 @@ type CAOptions struct {
 	Shared bool
 }
 
-// CA is the built-in certificate authority. Its key is stored in a dedicated directory, never in the
-// store. It is safe for concurrent use.
+// CA is the built-in certificate authority. Its key is kept in a dedicated directory, never in the
+// control plane's database. It is safe for concurrent use.
 type CA struct {
 	opt  CAOptions
 	key  credential.Key

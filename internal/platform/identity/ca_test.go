@@ -223,7 +223,7 @@ func TestSign_IgnoresRequestedNames(t *testing.T) {
 			t.Errorf("signed %+v", bad)
 		}
 	}
-	if _, err := a.Sign(csr, id, WithHosts("example.com")); err == nil {
+	if _, err := a.Sign(csr, id, WithAltNames("example.com")); err == nil {
 		t.Error("a host's certificate carries a host name")
 	}
 }

@@ -38,15 +38,15 @@ func NamedClientCredentials(k *Keystore, role Role, name string) credentials.Tra
 }
 
 // ServerCredentials returns gRPC credentials for a listener that has already completed the TLS
-// handshake. They accept only peers that may use the internal gRPC services (see [IsRole]), and close
-// each connection when its certificate expires or is revoked.
+// handshake. They accept only peers that pass [MayUseInternalGRPC]. Each connection is closed when
+// its certificate expires or is revoked.
 func ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
 	return serverCreds{revoked: revoked}
 }
 
-// RoleCredentials returns gRPC server credentials that perform the TLS handshake and then check the
-// peer as [ServerCredentials] does. Use them on gRPC-only ports, such as a gateway's for hosts.
-func (k *Keystore) RoleCredentials(opt ServerOptions) credentials.TransportCredentials {
+// TLSServerCredentials returns gRPC server credentials for a plain TCP listener. They perform the TLS
+// handshake and then check the peer as [ServerCredentials] does.
+func (k *Keystore) TLSServerCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
 	return serverCreds{tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}
 }
@@ -71,7 +71,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return nil, nil, errors.Join(errors.New("the TLS handshake is not complete"), raw.Close())
 	}
 	cs := conn.ConnectionState()
-	p, err := rolePeer(cs, now())
+	p, err := internalGRPCPeer(cs, now())
 	if err != nil {
 		return nil, nil, errors.Join(err, raw.Close())
 	}
@@ -84,16 +84,15 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	return closeAfter(conn, p.NotAfter.Sub(now()), stop), info, nil
 }
 
-// IsRole reports whether the peer may use the internal gRPC services: it negotiated HTTP/2 and has an
+// MayUseInternalGRPC reports whether the peer may use the internal gRPC services: it negotiated HTTP/2 and has an
 // unexpired certificate for a role other than operator or control.
-func IsRole(cs tls.ConnectionState, now time.Time) bool {
-	_, err := rolePeer(cs, now)
+func MayUseInternalGRPC(cs tls.ConnectionState, now time.Time) bool {
+	_, err := internalGRPCPeer(cs, now)
 	return err == nil
 }
 
-// rolePeer returns the connection's peer, or an error if the peer may not use the internal gRPC
-// services.
-func rolePeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
+// internalGRPCPeer returns the connection's peer, or an error if it may not use internal gRPC.
+func internalGRPCPeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	p, err := PeerAt(cs, now)
 	switch {
 	case err != nil:

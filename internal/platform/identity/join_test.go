@@ -72,7 +72,7 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 	control := newRole(t, i.ca, Control, "a", time.Now)
 	control.now = now
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	first, second := tlssplit.Splitter{Match: IsRole}.Split(ln, control.ServerTLS(ServerOptions{}))
+	first, second := tlssplit.Splitter{Match: MayUseInternalGRPC}.Split(ln, control.ServerTLS(ServerOptions{}))
 	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)))
 	fairleadv1.RegisterIdentityServiceServer(rpc, i)
 	_, handler := fairleadv1connect.NewIdentityServiceHandler(connectIssuer{issuer: i})

@@ -21,9 +21,9 @@ const (
 	damagedExt   = ".damaged" // appended to the names of corrupt files
 )
 
-// roleLayout names a Keystore's files. The CA certificates share a file with the role's own
-// certificate, so that switching to a new CA replaces both atomically.
-var roleLayout = credential.Layout{Key: fileKey, Cert: fileIdentity}
+// keystoreFileNames puts the CA certificates in the same file as the leaf certificate, so that
+// switching to a new CA replaces both atomically.
+var keystoreFileNames = credential.FileNames{Key: fileKey, Cert: fileIdentity}
 
 // ErrNotJoined reports that the keystore has no certificate yet.
 var ErrNotJoined = errors.New("this role has not joined the cluster yet")
@@ -41,13 +41,13 @@ func ForRole(role Role) KeystoreOption {
 	return func(k *Keystore) { k.role = role }
 }
 
-// ResetIfCorrupt makes OpenKeystore rename corrupt files, call report and start empty. It is for
-// roles that can obtain a new identity without an operator.
-func ResetIfCorrupt(report func(error)) KeystoreOption {
-	return func(k *Keystore) { k.onCorrupt = report }
+// ResetIfCorrupt makes OpenKeystore rename corrupt files, call onCorrupt and start empty. It is for
+// processes that can obtain a new identity without an operator.
+func ResetIfCorrupt(onCorrupt func(error)) KeystoreOption {
+	return func(k *Keystore) { k.onCorrupt = onCorrupt }
 }
 
-// Keystore holds the key and certificate of a cluster member, such as a host. The key is generated
+// Keystore holds the key and certificate of a Fairlead process, such as a host. The key is generated
 // once and survives renewals. It is safe for concurrent use, but only by a single process.
 type Keystore struct {
 	dir       string
@@ -94,7 +94,7 @@ func (k *Keystore) load() error {
 	if k.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("%w: %s: %w", credential.ErrInvalid, fileKey, err)
 	}
-	if k.current, err = roleLayout.Read(k.dir); errors.Is(err, credential.ErrNotFound) {
+	if k.current, err = keystoreFileNames.Read(k.dir); errors.Is(err, credential.ErrNotFound) {
 		return nil // an earlier join did not finish
 	}
 	return err
@@ -157,8 +157,8 @@ func (k *Keystore) Bundle() ([]byte, error) {
 	return credential.EncodeCerts(c.Bundle...), nil
 }
 
-// NewCSR returns a certificate signing request, first generating and saving a key if there is none. A
-// join that is retried after a crash thus uses the same key, as its join token requires.
+// NewCSR returns a certificate signing request for the keystore's key. If there is no key yet, it
+// generates and saves one, so that a join retried after a crash uses the same key.
 func (k *Keystore) NewCSR() (_ []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -167,7 +167,7 @@ func (k *Keystore) NewCSR() (_ []byte, err error) {
 			return nil, err
 		}
 	}
-	return k.key.Request()
+	return k.key.NewCSR()
 }
 
 // createKey generates a key and returns it only after it is stored at path.
@@ -193,9 +193,9 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 		return fmt.Errorf("cannot install certificate: %w", err)
 	}
 	content := credential.EncodeCerts(append(chain[:1], bundle...)...)
-	c, err := roleLayout.Parse(credential.Files{Key: k.key.PEM, Cert: content})
+	c, err := keystoreFileNames.Parse(credential.Files{Key: k.key.PEM, Cert: content})
 	if err == nil {
-		err = k.acceptLocked(c)
+		err = k.validateCredentialLocked(c)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot install certificate: %w", err)
@@ -208,8 +208,8 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	return nil
 }
 
-// acceptLocked checks that c is currently valid and has the keystore's role and identity.
-func (k *Keystore) acceptLocked(c *credential.Credential) error {
+// validateCredentialLocked checks that c is currently valid and has the keystore's role and identity.
+func (k *Keystore) validateCredentialLocked(c *credential.Credential) error {
 	switch id, err := ParseID(c.ID()); {
 	case err != nil:
 		return err

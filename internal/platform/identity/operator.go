@@ -16,27 +16,27 @@ const (
 	OperatorCA   = "ca.crt"
 )
 
-var operatorLayout = credential.Layout{Key: OperatorKey, Cert: OperatorCert, Bundle: OperatorCA}
+var operatorFileNames = credential.FileNames{Key: OperatorKey, Cert: OperatorCert, Bundle: OperatorCA}
 
 // WriteOperatorCredential writes an operator's API credential to dir, readable only by its owner. It
 // does nothing if dir has a credential with the same CA and name that is not yet due for renewal.
 // Call it periodically to renew the credential.
-func WriteOperatorCredential(a *CA, dir, name string) error {
-	id := ID{TrustDomain: a.TrustDomain(), Role: Operator, Name: name}
-	if c, err := operatorLayout.Read(dir); err == nil && c.ID() == id.String() && a.isFresh(c) {
+func WriteOperatorCredential(ca *CA, dir, name string) error {
+	id := ID{TrustDomain: ca.TrustDomain(), Role: Operator, Name: name}
+	if c, err := operatorFileNames.Read(dir); err == nil && c.ID() == id.String() && ca.isFresh(c) {
 		return nil
 	}
-	files, err := a.NewCredential(id)
+	files, err := ca.NewCredential(id)
 	if err != nil {
 		return err
 	}
 	// A crash can leave mismatched files, which the next call replaces.
-	return operatorLayout.Write(dir, files)
+	return operatorFileNames.Write(dir, files)
 }
 
 // OperatorTLS returns a client configuration that uses the operator credential in dir.
 func OperatorTLS(dir string) (*tls.Config, error) {
-	c, err := operatorLayout.Read(dir)
+	c, err := operatorFileNames.Read(dir)
 	if err == nil {
 		err = checkValidity(c.Leaf, time.Now())
 	} else if errors.Is(err, credential.ErrNotFound) {

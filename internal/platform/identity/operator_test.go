@@ -20,7 +20,7 @@ func TestOperatorCredential_ReusedWhileValid(t *testing.T) {
 			t.Fatal(err)
 		}
 		checkPrivate(t, dir)
-		return must[*credential.Credential](t)(operatorLayout.Read(dir)).Leaf.SerialNumber.String()
+		return must[*credential.Credential](t)(operatorFileNames.Read(dir)).Leaf.SerialNumber.String()
 	}
 	first := write(a, "jane")
 	if write(a, "jane") != first {

@@ -17,9 +17,9 @@ import (
 // ErrRevoked reports that an identity is revoked.
 var ErrRevoked = errors.New("identity is revoked")
 
-// RevocationList is one process's set of revoked identities, as ROLE/NAME. The set only grows, so
-// copies from any source can be merged in any order, and a restored store cannot readmit an
-// identity. The zero value is an empty set that is not persisted. It is safe for concurrent use.
+// RevocationList is one process's set of revoked identities, as ROLE/NAME. Entries are never removed,
+// so lists can be merged in any order and restoring a backup cannot undo a revocation. The zero value
+// is an empty set that is not persisted. It is safe for concurrent use.
 type RevocationList struct {
 	path   string     // empty if the set is not persisted
 	saveMu sync.Mutex // serializes writes of the file
@@ -49,8 +49,8 @@ func OpenRevocationList(path string) (*RevocationList, error) {
 	return r, nil
 }
 
-// subject returns the identity's key in a revocation list, ROLE/NAME.
-func (id ID) subject() string { return string(id.Role) + "/" + id.Name }
+// revocationKey returns the identity's key in a revocation list, ROLE/NAME.
+func (id ID) revocationKey() string { return string(id.Role) + "/" + id.Name }
 
 // Contains reports whether the identity is revoked. A nil set contains no identities.
 func (r *RevocationList) Contains(id ID) bool {
@@ -59,7 +59,7 @@ func (r *RevocationList) Contains(id ID) bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.revoked[id.subject()]
+	return r.revoked[id.revocationKey()]
 }
 
 // Add revokes subjects, each given as ROLE/NAME, and closes their open connections and requests. An
@@ -85,7 +85,7 @@ func (r *RevocationList) Add(subjects []string) error {
 	return nil
 }
 
-// insert marks ROLE/NAME subjects as revoked, and returns the OnRevoke callbacks of new ones.
+// insert adds ROLE/NAME entries to the set. It returns the OnRevoke callbacks that must now run.
 func (r *RevocationList) insert(subjects []string) (callbacks []*func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -132,24 +132,24 @@ func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 	}
 	ids := p.RevocableIDs()
 	for _, id := range ids {
-		if r.watchers[id.subject()] == nil {
-			r.watchers[id.subject()] = map[*func()]bool{}
+		if r.watchers[id.revocationKey()] == nil {
+			r.watchers[id.revocationKey()] = map[*func()]bool{}
 		}
-		r.watchers[id.subject()][&disconnect] = true
+		r.watchers[id.revocationKey()][&disconnect] = true
 	}
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		for _, id := range ids {
-			if delete(r.watchers[id.subject()], &disconnect); len(r.watchers[id.subject()]) == 0 {
-				delete(r.watchers, id.subject())
+			if delete(r.watchers[id.revocationKey()], &disconnect); len(r.watchers[id.revocationKey()]) == 0 {
+				delete(r.watchers, id.revocationKey())
 			}
 		}
 	}
 }
 
-// RevocableIDs returns the identities that must all be unrevoked for the peer to have access. For a
-// service they include its host, because the host holds the service's private key.
+// RevocableIDs returns the identities whose revocation would lock the peer out. For a service they
+// include its host, because the host holds the service's private key.
 func (p Peer) RevocableIDs() []ID {
 	switch {
 	case p.Anonymous():

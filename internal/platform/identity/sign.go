@@ -17,21 +17,20 @@ import (
 type SignOption func(*signOptions)
 
 type signOptions struct {
-	hosts       []string // DNS names and IP addresses to include in the certificate
+	altNames    []string // DNS names and IP addresses to include in the certificate
 	serviceHost string   // the host to which a service identity is issued
 }
 
-// ForHost records the host to which a service identity is issued, which distinguishes the service's
-// instances on different hosts.
+// ForHost records in a service's certificate which host it was issued to.
 func ForHost(host string) SignOption {
 	return func(s *signOptions) { s.serviceHost = host }
 }
 
-// WithHosts adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
+// WithAltNames adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
 // It is valid only for the control plane's certificate, which always includes localhost, 127.0.0.1
 // and ::1.
-func WithHosts(hosts ...string) SignOption {
-	return func(s *signOptions) { s.hosts = append(s.hosts, hosts...) }
+func WithAltNames(hosts ...string) SignOption {
+	return func(s *signOptions) { s.altNames = append(s.altNames, hosts...) }
 }
 
 // Sign issues a certificate for id and the request's public key. It ignores any names in the request.
@@ -42,7 +41,7 @@ func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if id.TrustDomain != ca.opt.TrustDomain {
 		return nil, fmt.Errorf("cannot sign %s: the CA's trust domain is %q", id, ca.opt.TrustDomain)
 	}
-	csr, err := credential.ParseRequest(csrPEM)
+	csr, err := credential.ParseCSR(csrPEM)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
@@ -50,7 +49,7 @@ func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	// credential.ParseRequest accepts only ECDSA keys.
+	// credential.ParseCSR accepts only ECDSA keys.
 	cert, err := ca.signCertificate(template, ca.cert, csr.PublicKey.(*ecdsa.PublicKey))
 	if err != nil {
 		return nil, err
@@ -82,7 +81,7 @@ func (ca *CA) certificateTemplate(id ID, opts []SignOption) (*x509.Certificate, 
 	if s.serviceHost != "" {
 		t.Subject.OrganizationalUnit = []string{s.serviceHost}
 	}
-	return t, addSubjectAltNames(t, id.Role, s.hosts)
+	return t, addSubjectAltNames(t, id.Role, s.altNames)
 }
 
 func addSubjectAltNames(t *x509.Certificate, role Role, hosts []string) error {
@@ -123,7 +122,7 @@ func (ca *CA) NewCredential(id ID) (credential.Files, error) {
 	if err != nil {
 		return credential.Files{}, err
 	}
-	csr, err := key.Request()
+	csr, err := key.NewCSR()
 	if err != nil {
 		return credential.Files{}, err
 	}
@@ -131,16 +130,16 @@ func (ca *CA) NewCredential(id ID) (credential.Files, error) {
 	return credential.Files{Key: key.PEM, Cert: cert, Bundle: ca.Bundle()}, err
 }
 
-// RefreshControl issues the control plane's own certificate if it is missing, due for renewal or from
+// EnsureControlPlaneCert issues the control plane's own certificate if it is missing, due for renewal or from
 // another CA. host is the name or IP address on which the API listens.
-func (ca *CA) RefreshControl(k *Keystore, host string) error {
+func (ca *CA) EnsureControlPlaneCert(k *Keystore, host string) error {
 	if c, err := k.Current(); err == nil && ca.isFresh(c) {
 		return nil
 	}
 	if net.ParseIP(host).IsUnspecified() {
 		host = ""
 	}
-	return ca.Issue(k, ID{TrustDomain: ca.TrustDomain(), Role: Control, Name: "control"}, WithHosts(host))
+	return ca.Issue(k, ID{TrustDomain: ca.TrustDomain(), Role: Control, Name: "control"}, WithAltNames(host))
 }
 
 // Issued reports whether this CA issued c.

@@ -121,7 +121,7 @@ type sessionCache struct {
 	cache tls.ClientSessionCache // nil until used
 }
 
-func (s *sessionCache) lru() tls.ClientSessionCache {
+func (s *sessionCache) getOrCreateLRU() tls.ClientSessionCache {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cache == nil {
@@ -130,9 +130,11 @@ func (s *sessionCache) lru() tls.ClientSessionCache {
 	return s.cache
 }
 
-func (s *sessionCache) Get(key string) (*tls.ClientSessionState, bool) { return s.lru().Get(key) }
+func (s *sessionCache) Get(key string) (*tls.ClientSessionState, bool) {
+	return s.getOrCreateLRU().Get(key)
+}
 
-func (s *sessionCache) Put(key string, cs *tls.ClientSessionState) { s.lru().Put(key, cs) }
+func (s *sessionCache) Put(key string, cs *tls.ClientSessionState) { s.getOrCreateLRU().Put(key, cs) }
 
 func (s *sessionCache) reset() {
 	s.mu.Lock()

@@ -77,7 +77,7 @@ func TestBootstrapTLS_TrustsOnlyTokenCA(t *testing.T) {
 func serveTLS(t *testing.T, cfg *tls.Config, log io.Writer) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := tlssplit.Splitter{Match: IsRole, Log: slog.New(slog.NewTextHandler(log, nil))}.Split(ln, cfg)
+	roles, others := tlssplit.Splitter{Match: MayUseInternalGRPC, Log: slog.New(slog.NewTextHandler(log, nil))}.Split(ln, cfg)
 	done := make(chan struct{}, 2)
 	for _, listener := range []net.Listener{roles, others} {
 		go func() {

@@ -43,7 +43,7 @@ type Token struct {
 type TokenRecord struct {
 	ID         string    `json:"id"`
 	Role       Role      `json:"role"`
-	Name       string    `json:"name,omitempty"` // if empty, the joining role chooses its name
+	Name       string    `json:"name,omitempty"` // if empty, the joining process chooses its name
 	SecretHash string    `json:"secretHash"`     // SHA-256, hex
 	CreatedAt  time.Time `json:"createdAt"`
 	ExpiresAt  time.Time `json:"expiresAt"`
@@ -53,10 +53,10 @@ type TokenRecord struct {
 	UsedKey string `json:"usedKey,omitempty"`
 }
 
-// NewToken creates a single-use join token for role, bound to name if that is not empty. fingerprint
-// identifies the CA. A zero ttl means DefaultTokenTTL. Outside tests, rand must be
-// crypto/rand.Reader.
-func NewToken(role Role, name, fingerprint string, now time.Time, ttl time.Duration, rand io.Reader) (string, TokenRecord, error) {
+// NewToken returns a single-use join token for role, and the record to store for it. If name is set,
+// the token is valid only for that name. A zero ttl means DefaultTokenTTL. Outside tests, rand must
+// be crypto/rand.Reader.
+func NewToken(role Role, name, caFingerprint string, now time.Time, ttl time.Duration, rand io.Reader) (string, TokenRecord, error) {
 	if !role.Known() || role == Operator {
 		return "", TokenRecord{}, fmt.Errorf("cannot create join token: role %q cannot join with a token", string(role))
 	}
@@ -65,8 +65,8 @@ func NewToken(role Role, name, fingerprint string, now time.Time, ttl time.Durat
 			return "", TokenRecord{}, fmt.Errorf("cannot create join token: %w", err)
 		}
 	}
-	if len(fingerprint) < fingerprintHexLen {
-		return "", TokenRecord{}, fmt.Errorf("cannot create join token: CA fingerprint %q is too short", fingerprint)
+	if len(caFingerprint) < fingerprintHexLen {
+		return "", TokenRecord{}, fmt.Errorf("cannot create join token: CA fingerprint %q is too short", caFingerprint)
 	}
 	random := make([]byte, tokenIDBytes+secretBytes)
 	if _, err := io.ReadFull(rand, random); err != nil {
@@ -75,7 +75,7 @@ func NewToken(role Role, name, fingerprint string, now time.Time, ttl time.Durat
 	if ttl <= 0 {
 		ttl = DefaultTokenTTL
 	}
-	t := Token{ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]), CAFingerprint: fingerprint[:fingerprintHexLen]}
+	t := Token{ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]), CAFingerprint: caFingerprint[:fingerprintHexLen]}
 	rec := TokenRecord{ID: t.ID, Role: role, Name: name, SecretHash: t.secretHash(), CreatedAt: now, ExpiresAt: now.Add(ttl)}
 	return t.encodeWithSecret(), rec, nil
 }

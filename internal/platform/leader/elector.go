@@ -1,6 +1,5 @@
 // Package leader elects one control-plane replica through a lease in the store, and runs tasks on it
-// for as long as it leads. Tasks write through the [Term], which makes every commit conditional on
-// the epoch (the election number), so that a former leader cannot write.
+// while it leads. Tasks write through the [Term], which rejects the writes of a former leader.
 package leader
 
 import (
@@ -25,8 +24,8 @@ type Config struct {
 	Store store.Store
 	// Name and Address identify this replica to standbys.
 	Name, Address string
-	// LockIsLease means that only one process can open the store, so no lease is needed.
-	LockIsLease bool
+	// ExclusiveStore means that only one process can open the store, so no lease is needed.
+	ExclusiveStore bool
 	// OnChange is called with true before the leader's tasks start, and false when leadership ends.
 	OnChange func(leading bool)
 	Logger   *slog.Logger
@@ -34,8 +33,8 @@ type Config struct {
 
 // Task is work that runs only on the leader. It is started each time a replica becomes the leader.
 type Task struct {
-	// Index, if set, returns the task's in-memory index of stored documents. It must not write to the
-	// store. The indexes of all tasks are loaded before any task runs.
+	// Index, if set, returns an in-memory index for the Elector to keep in sync with the store. All
+	// indexes are loaded before any task runs. Index must not write to the store.
 	Index func(*Term) watchcache.Index
 	// Run must return when ctx is done. The next term does not begin until it has.
 	Run func(ctx context.Context, t *Term)
@@ -46,11 +45,11 @@ type Elector struct {
 	cfg         Config
 	termChanged notify.Broadcast
 
-	mu        sync.Mutex
-	term      *Term         // nil on a standby
-	other     Info          // the leader that this standby last saw
-	renewedAt time.Time     // when that leader's lease was last seen to change
-	resumed   chan struct{} // closed when an outage simulated by Suspend ends; nil if none
+	mu          sync.Mutex
+	term        *Term         // nil on a standby
+	knownLeader Info          // the leader that this standby last saw
+	renewedAt   time.Time     // when knownLeader was last seen to renew its lease
+	resumed     chan struct{} // closed when the current drill ends; nil if there is none
 }
 
 // New returns an Elector that does nothing until Run is called.
@@ -77,8 +76,8 @@ func (e *Elector) Run(ctx context.Context, tasks ...Task) {
 	}
 }
 
-// lead runs tasks while this replica is the leader, starting with term t, and restarts them after
-// each outage simulated by Suspend. It returns the reason that leadership ended.
+// lead runs tasks until this replica loses leadership, and returns the cause. After each drill, it
+// restarts the tasks in a new term.
 func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	for {
 		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
@@ -87,14 +86,14 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 		e.cfg.Logger.Warn("leader paused to simulate an outage (drill)")
 		next, err := e.awaitResume(ctx, t)
 		if err != nil {
-			t.release(ctx)
+			t.releaseLease(ctx)
 			return err
 		}
 		t = next
 	}
 }
 
-// runTerm runs tasks and renews the lease until leadership period t ends, and returns why it ended.
+// runTerm runs tasks and renews the lease until the term ends, and returns why it ended.
 func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
@@ -110,7 +109,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err er
 	}
 	e.cfg.Logger.Info("became leader", "epoch", t.FirstEpoch, "reason", t.reason)
 	e.cfg.OnChange(true)
-	t.cache.Notify()
+	t.cache.NotifyIndexes()
 	var running sync.WaitGroup
 	running.Go(func() { t.keepAlive(ctx) })
 	running.Go(func() { cancel(t.cache.Run(ctx)) })
@@ -123,7 +122,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err er
 	e.cfg.OnChange(false)
 	running.Wait()
 	if parent.Err() != nil {
-		t.release(parent)
+		t.releaseLease(parent)
 	}
 	return context.Cause(ctx)
 }
@@ -131,7 +130,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err er
 func (e *Elector) setTerm(t *Term) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.term, e.other = t, Info{}
+	e.term, e.knownLeader = t, Info{}
 	e.termChanged.Notify()
 }
 
@@ -145,7 +144,7 @@ func (e *Elector) Term() *Term {
 // Leading reports whether this replica is currently acting as the leader.
 func (e *Elector) Leading() bool { return e.Term() != nil }
 
-// Epoch identifies the election that made this replica the leader. It is zero on a standby.
+// Epoch returns the epoch of the current term, or zero if this replica is not the leader.
 func (e *Elector) Epoch() view.Epoch {
 	if t := e.Term(); t != nil {
 		return t.Epoch()
@@ -153,10 +152,10 @@ func (e *Elector) Epoch() view.Epoch {
 	return view.Epoch{}
 }
 
-// AwaitTerm waits up to a second for this replica to become the leader, but only if it is the sole
-// candidate. This saves clients from retrying the first requests after startup.
+// AwaitTerm waits up to a second for this replica to become the leader, so that requests just after
+// startup do not fail. It waits only if Config.ExclusiveStore is set.
 func (e *Elector) AwaitTerm(ctx context.Context) {
-	if changed := e.termChanged.Wait(); e.cfg.LockIsLease && !e.Leading() {
+	if changed := e.termChanged.Wait(); e.cfg.ExclusiveStore && !e.Leading() {
 		select {
 		case <-changed:
 		case <-time.After(time.Second):
@@ -177,16 +176,16 @@ type Info struct {
 func (e *Elector) Leader() Info {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	info := e.other
+	info := e.knownLeader
 	if info.Holder != "" {
 		info.LeaseAge = time.Since(e.renewedAt)
 	}
 	return info
 }
 
-// NotLeading returns the error with which a standby rejects a request. It wraps
-// errcode.Unavailable and has a Leader method that returns the leader's address.
-func (e *Elector) NotLeading() error { return notLeadingError(e.Leader()) }
+// NotLeaderError returns the error with which a standby rejects a request. The error wraps
+// errcode.Unavailable, and its Leader method returns the leader's address.
+func (e *Elector) NotLeaderError() error { return notLeadingError(e.Leader()) }
 
 type notLeadingError Info
 

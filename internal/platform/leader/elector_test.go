@@ -45,7 +45,7 @@ func TestElector_ReleasesLeaseAfterAllTasksReturn(t *testing.T) {
 
 func TestTerm_FencedBySuccessorButNotByRaisedEpoch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cfg := t.Context(), Config{Store: memory.Open(memory.Options{}), LockIsLease: true}
+		ctx, cfg := t.Context(), Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true}
 		term := start(ctx, cfg).Term()
 		if err := errors.Join(term.RaiseEpoch(ctx, 7), term.Commit(ctx, nil)); err != nil {
 			t.Fatal(err)

@@ -25,16 +25,16 @@ const (
 	releaseTimeout = time.Second
 )
 
-// Store keys of the latest election result and the latest lease renewal. They are separate because
-// every commit by the leader requires the election record to be unchanged.
+// Store keys of the epoch record and the latest lease renewal. They are separate because every commit
+// by the leader requires the epoch record to be unchanged.
 var (
 	epochKey     = store.Key{Kind: Kind, Name: "epoch"}
 	heartbeatKey = store.Key{Kind: Kind, Name: "heartbeat"}
 )
 
-var errExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
+var errLeaseExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
 
-// epochRecord is the stored result of the latest leader election.
+// epochRecord is the stored record of the current epoch and its leader.
 type epochRecord struct {
 	Number     uint64    `json:"number"`
 	Nonce      string    `json:"nonce"`            // random; unique even if Number is reused
@@ -43,7 +43,7 @@ type epochRecord struct {
 	AcquiredAt time.Time `json:"acquiredAt"`
 }
 
-// heartbeatRecord is the leader's latest lease renewal. Nonce identifies the election that it won.
+// heartbeatRecord is the leader's latest lease renewal. Nonce matches the leader's epochRecord.
 type heartbeatRecord struct {
 	Nonce string    `json:"nonce"`
 	At    time.Time `json:"at"`
@@ -51,7 +51,7 @@ type heartbeatRecord struct {
 	Released bool `json:"released,omitempty"`
 }
 
-// lease is the stored state of the election. The version of a missing record is zero.
+// lease is a snapshot of the stored epoch and heartbeat records. A missing record has version zero.
 type lease struct {
 	epochVersion, heartbeatVersion uint64
 
@@ -93,7 +93,7 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 			last, since = l, time.Now() // not start: the renewal may have happened during the read
 		}
 		e.mu.Lock()
-		e.other, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since
+		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since
 		e.mu.Unlock()
 		if reason := e.reasonToAcquire(l, start.Sub(since)); reason != "" {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
@@ -105,46 +105,45 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 	return nil, ctx.Err()
 }
 
-// reasonToAcquire returns why this replica may take over the leader lease l, or "" if it may not. age
-// is the time since the lease was last seen to change.
-func (e *Elector) reasonToAcquire(l lease, age time.Duration) string {
+// reasonToAcquire returns why this replica may take over the leader lease, or "" if it may not.
+func (e *Elector) reasonToAcquire(l lease, timeSinceRenewal time.Duration) string {
 	switch {
 	case l.epochVersion == 0:
 		return "FirstElection"
 	case l.released:
 		return "LeaseReleased"
-	case e.cfg.LockIsLease:
+	case e.cfg.ExclusiveStore:
 		return "ExclusiveStore"
-	case age >= leaseDuration:
+	case timeSinceRenewal >= leaseDuration:
 		return "LeaseExpired"
 	}
 	return ""
 }
 
-// acquire makes this replica the leader if the stored lease is still l. reason is for the log.
-func (e *Elector) acquire(ctx context.Context, l lease, reason string) (*Term, error) {
-	t := &Term{cfg: e.cfg, reason: reason, acquired: time.Now(), nonces: map[string]bool{}}
-	t.version = l.epochVersion
-	err := t.writeEpoch(ctx, l.epoch.Number, store.Check{Key: heartbeatKey, Version: l.heartbeatVersion})
-	t.FirstCommit, t.FirstEpoch = t.version, t.epoch.Number
+// acquire makes this replica the leader if the store still holds observedLease. reason is logged.
+func (e *Elector) acquire(ctx context.Context, observedLease lease, reason string) (*Term, error) {
+	t := &Term{cfg: e.cfg, reason: reason, requestedAt: time.Now(), nonces: map[string]bool{}}
+	t.epochVersion = observedLease.epochVersion
+	err := t.writeEpoch(ctx, observedLease.epoch.Number, store.Check{Key: heartbeatKey, Version: observedLease.heartbeatVersion})
+	t.FirstCommit, t.FirstEpoch = t.epochVersion, t.epoch.Number
 	return t, err
 }
 
 // keepAlive renews the leader lease periodically. If renewals keep failing, it gives up leadership
 // before another replica can consider the lease expired.
 func (t *Term) keepAlive(ctx context.Context) {
-	if t.cfg.LockIsLease {
+	if t.cfg.ExclusiveStore {
 		return
 	}
-	for renewed := t.acquired; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
+	for renewed := t.requestedAt; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
 		start := time.Now()
 		left := leaseDuration - start.Sub(renewed)
 		if left <= 0 {
-			t.cancel(errExpired)
+			t.cancel(errLeaseExpired)
 			return
 		}
 		attempt, cancel := context.WithTimeout(ctx, left)
-		err := t.heartbeat(attempt, false)
+		err := t.writeHeartbeat(attempt, false)
 		cancel()
 		if err == nil {
 			renewed = start
@@ -154,31 +153,30 @@ func (t *Term) keepAlive(ctx context.Context) {
 	}
 }
 
-// heartbeat writes a lease renewal, or gives up the lease if released is set. It does not retry a
-// commit with an unknown outcome, because the next heartbeat replaces it.
-func (t *Term) heartbeat(ctx context.Context, released bool) error {
-	fence := t.fence()
-	body, err := json.Marshal(heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: released})
+// writeHeartbeat renews the leader lease, or gives it up if release is set. It does not retry.
+func (t *Term) writeHeartbeat(ctx context.Context, release bool) error {
+	fence := t.epochCheck()
+	body, err := json.Marshal(heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: release})
 	if err != nil {
 		return err
 	}
 	writes := []store.Write{{Key: heartbeatKey, Unconditional: true, Body: body}}
-	_, err = t.cfg.Store.Apply(ctx, store.Apply{ID: newID(), Checks: []store.Check{fence}, Writes: writes})
+	_, err = t.cfg.Store.Apply(ctx, store.Transaction{ID: newID(), Checks: []store.Check{fence}, Writes: writes})
 	if conflict := store.AsConflict(err); conflict != nil {
-		return cmp.Or(t.resolveConflict(conflict), err)
+		return cmp.Or(t.resolveEpochConflict(conflict), err)
 	}
 	return err
 }
 
-// release gives up the leader lease, so that a standby need not wait for it to expire. All of the
+// releaseLease gives up the leader lease, so that a standby need not wait for it to expire. All of the
 // leader's tasks must have returned.
-func (t *Term) release(ctx context.Context) {
-	if t.cfg.LockIsLease {
+func (t *Term) releaseLease(ctx context.Context) {
+	if t.cfg.ExclusiveStore {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
-	if err := t.heartbeat(ctx, true); err != nil {
+	if err := t.writeHeartbeat(ctx, true); err != nil {
 		t.cfg.Logger.Warn("cannot release the leader lease; it will expire", "error", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 
 var errSuspended = errors.New("the leader is suspended for a drill")
 
-// Suspend simulates a control-plane outage of length d. It stops the leader's tasks but keeps its
-// lease, so no standby takes over. It returns at once, with errcode.Unavailable on a standby.
+// Suspend starts a drill that simulates a control-plane outage for d, without blocking. The leader
+// stops its tasks but keeps its lease. A standby returns errcode.Unavailable.
 func (e *Elector) Suspend(d time.Duration) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -21,48 +21,46 @@ func (e *Elector) Suspend(d time.Duration) error {
 	}
 	resumed := make(chan struct{})
 	e.resumed = resumed
-	time.AfterFunc(d, func() { e.resume(resumed) })
+	time.AfterFunc(d, func() { e.endDrill(resumed) })
 	e.term.cancel(errSuspended)
 	return nil
 }
 
 // Resume ends the simulated control-plane outage that Suspend started, if any.
-func (e *Elector) Resume() { e.resume(e.suspension()) }
+func (e *Elector) Resume() { e.endDrill(e.drillDone()) }
 
 // Suspended reports whether a control-plane outage simulated by Suspend is in progress.
-func (e *Elector) Suspended() bool { return e.suspension() != nil }
+func (e *Elector) Suspended() bool { return e.drillDone() != nil }
 
-// suspension returns a channel that is closed when the simulated outage ends, or nil if none.
-func (e *Elector) suspension() chan struct{} {
+// drillDone returns a channel that is closed when the current drill ends, or nil if there is none.
+func (e *Elector) drillDone() chan struct{} {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.resumed
 }
 
-// resume ends the simulated outage that the channel identifies, if it is still in progress.
-func (e *Elector) resume(suspension chan struct{}) {
+// endDrill closes done, a channel from drillDone, unless that drill has already ended.
+func (e *Elector) endDrill(done chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if suspension != nil && e.resumed == suspension {
-		close(suspension)
+	if done != nil && e.resumed == done {
+		close(done)
 		e.resumed = nil
 	}
 }
 
-// awaitResume keeps renewing the leader lease until the outage simulated by Suspend ends. It then
-// re-elects this replica and returns the new term. A new election number is needed because the
-// leader's tasks restart their version counters.
+// awaitResume renews the leader lease until the drill ends, and then starts a new term.
 func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	renewed := time.Now()
-	for resumed := e.suspension(); resumed != nil; {
-		if start := time.Now(); !e.cfg.LockIsLease {
-			switch err := t.heartbeat(ctx, false); {
+	for resumed := e.drillDone(); resumed != nil; {
+		if start := time.Now(); !e.cfg.ExclusiveStore {
+			switch err := t.writeHeartbeat(ctx, false); {
 			case err == nil:
 				renewed = start
 			case errors.Is(err, ErrDeposed):
 				return nil, err
 			case time.Since(renewed) >= leaseDuration:
-				return nil, fmt.Errorf("%w: %w", errExpired, err)
+				return nil, fmt.Errorf("%w: %w", errLeaseExpired, err)
 			}
 		}
 		select {
@@ -77,8 +75,9 @@ func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	if err != nil {
 		return nil, err
 	}
-	if l.epochVersion != t.fence().Version {
+	if l.epochVersion != t.epochCheck().Version {
 		return nil, ErrDeposed
 	}
+	// A new epoch is needed because the leader's tasks restart their version counters.
 	return e.acquire(ctx, l, "Resumed")
 }

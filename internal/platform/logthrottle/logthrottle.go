@@ -22,33 +22,33 @@ type Throttle struct {
 	// Grace is how long failures must persist before the first one is logged.
 	Grace time.Duration
 
-	since, next time.Time     // time of the first failure, and earliest time to log again
-	wait        time.Duration // current interval between log messages
+	failingSince, nextLogAt time.Time     // both zero while healthy
+	logInterval             time.Duration // grows with each logged failure
 }
 
-// Failed records a failure and reports whether to log it.
-func (t *Throttle) Failed(now time.Time) bool {
-	if t.since.IsZero() {
-		t.since, t.next = now, now.Add(t.Grace)
+// RecordFailure records a failure and reports whether to log it.
+func (t *Throttle) RecordFailure(now time.Time) bool {
+	if t.failingSince.IsZero() {
+		t.failingSince, t.nextLogAt = now, now.Add(t.Grace)
 	}
-	if now.Before(t.next) {
+	if now.Before(t.nextLogAt) {
 		return false
 	}
-	t.wait = retry.Double(t.wait, initialInterval, maxInterval)
-	t.next = now.Add(t.wait)
+	t.logInterval = retry.Double(t.logInterval, initialInterval, maxInterval)
+	t.nextLogAt = now.Add(t.logInterval)
 	return true
 }
 
 // Downtime returns how long the dependency has been failing, or zero if it is healthy.
 func (t *Throttle) Downtime(now time.Time) time.Duration {
-	if t.since.IsZero() {
+	if t.failingSince.IsZero() {
 		return 0
 	}
-	return now.Sub(t.since)
+	return now.Sub(t.failingSince)
 }
 
-// Recovered records a success and returns the preceding downtime, if any.
-func (t *Throttle) Recovered(now time.Time) time.Duration {
+// RecordSuccess records a success and returns the preceding downtime, if any.
+func (t *Throttle) RecordSuccess(now time.Time) time.Duration {
 	downtime := t.Downtime(now)
 	*t = Throttle{Grace: t.Grace}
 	return downtime

@@ -11,7 +11,7 @@ func TestThrottle_LogsAtGrowingIntervals(t *testing.T) {
 	start := time.Now()
 	var logged []int // seconds
 	for s := range 3600 {
-		if o.Failed(start.Add(time.Duration(s) * time.Second)) {
+		if o.RecordFailure(start.Add(time.Duration(s) * time.Second)) {
 			logged = append(logged, s)
 		}
 	}
@@ -22,10 +22,10 @@ func TestThrottle_LogsAtGrowingIntervals(t *testing.T) {
 	if downtime := o.Downtime(now); downtime != time.Hour {
 		t.Errorf("Downtime = %s, want 1h", downtime)
 	}
-	if downtime, again := o.Recovered(now), o.Recovered(now); downtime != time.Hour || again != 0 {
+	if downtime, again := o.RecordSuccess(now), o.RecordSuccess(now); downtime != time.Hour || again != 0 {
 		t.Errorf("Recovered = %s, then %s; want 1h, then 0", downtime, again)
 	}
-	if !o.Failed(now) {
+	if !o.RecordFailure(now) {
 		t.Error("the next outage was not logged")
 	}
 }
@@ -34,16 +34,16 @@ func TestThrottle_SuppressesDuringGracePeriod(t *testing.T) {
 	o := Throttle{Grace: ReconnectGrace}
 	start := time.Now()
 	for range 2 {
-		if o.Failed(start) || o.Failed(start.Add(ReconnectGrace-time.Millisecond)) {
+		if o.RecordFailure(start) || o.RecordFailure(start.Add(ReconnectGrace-time.Millisecond)) {
 			t.Error("logged during the grace period")
 		}
-		if downtime := o.Recovered(start.Add(ReconnectGrace)); downtime != ReconnectGrace {
+		if downtime := o.RecordSuccess(start.Add(ReconnectGrace)); downtime != ReconnectGrace {
 			t.Errorf("Recovered = %s, want ReconnectGrace", downtime)
 		}
 	}
 	var logged []int // seconds
 	for s := range 100 {
-		if o.Failed(start.Add(time.Duration(s) * time.Second)) {
+		if o.RecordFailure(start.Add(time.Duration(s) * time.Second)) {
 			logged = append(logged, s)
 		}
 	}

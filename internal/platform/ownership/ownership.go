@@ -40,9 +40,9 @@ func Owner(ctx context.Context, st store.Store, service string) (string, error) 
 	return r.Source, err
 }
 
-// Claim returns the store write that reserves a service name for source (Host, Lease or Static), or
-// an error wrapping ErrTaken. Commit it with the source's first record of the service. It conflicts
-// with any concurrent claim or release.
+// Claim returns the store write that reserves a service name for source. Commit it together with the
+// service's first record; it conflicts with any concurrent claim or release. The error wraps ErrTaken
+// if another source owns the name.
 func Claim(ctx context.Context, st store.Store, service, source string) (store.Write, error) {
 	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
 	if err != nil {
@@ -50,20 +50,20 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 	}
 	if found && r.Source != source {
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",
-			"%s %w as a %s service", service, ErrTaken, Adjective(r.Source))
+			"%s %w as a %s service", service, ErrTaken, DescribeSource(r.Source))
 	}
 	body, err := json.Marshal(Record{Service: service, Source: source})
 	return store.Write{Key: ownerKey(service), Expect: version, Body: body}, err
 }
 
-// Release returns the store write that frees a service name for reuse. It is unconditional, so the
-// owner must commit it together with a conditional deletion of its last record of the service.
+// Release returns an unconditional store write that frees a service name for reuse. Commit it
+// together with a version-checked deletion of the service's last record.
 func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
-// Adjective describes a source of instances in messages: "deployed", "registered" or "static".
-func Adjective(source string) string {
+// DescribeSource describes a source of instances in messages: "deployed", "registered" or "static".
+func DescribeSource(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
 }
 

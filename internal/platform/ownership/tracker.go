@@ -11,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Tracker reserves a service name when its first instance record is stored, and frees it when the
-// last is deleted. All those records must be created and deleted through it, and their keys never
-// reused. It is safe for concurrent use, but commits that delete those records must not overlap.
+// Tracker claims a service name when the service's first instance record is stored, and releases the
+// name when the last is deleted. Create and delete instance records only through the Tracker, and
+// never reuse their keys. It is safe for concurrent use, but deletions must not overlap.
 type Tracker struct {
 	store  store.Store
 	commit func(context.Context, []store.Write) error
@@ -24,7 +24,7 @@ type Tracker struct {
 	claimed map[Record]bool      // name claims that are stored and not being released
 }
 
-// NewTracker returns a Tracker that reads from st and writes with commit.
+// NewTracker returns a Tracker of service name ownership. It reads from st and writes with commit.
 func NewTracker(st store.Store, commit func(context.Context, []store.Write) error) *Tracker {
 	return &Tracker{
 		store: st, commit: commit,
@@ -32,8 +32,8 @@ func NewTracker(st store.Store, commit func(context.Context, []store.Write) erro
 	}
 }
 
-// Track tells the Tracker about an instance record that is already stored at key. The service name in
-// owner then stays reserved at least until that record is deleted.
+// Track registers the instance record stored at key. The name owner.Service is not released until
+// that record is deleted.
 func (t *Tracker) Track(owner Record, key store.Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -72,14 +72,14 @@ func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error
 // Commit stores writes, and frees each service name whose last instance record they delete.
 func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	all := slices.Clip(writes)
-	for owner := range t.vacated(writes) {
+	for owner := range t.unclaimEmptiedServices(writes) {
 		stored, version, _, err := records.Get[Record](ctx, t.store, Kind, owner.Service)
 		if err != nil && !errors.Is(err, errcode.NeedsOperator) {
 			return err
 		}
 		// Check again, because the version may be that of a concurrent Create. A later Create
 		// rewrites the record, so either it or this release conflicts.
-		if stored == owner && t.vacated(writes)[owner] {
+		if stored == owner && t.unclaimEmptiedServices(writes)[owner] {
 			all = append(all, store.Write{Key: ownerKey(owner.Service), Expect: version, Delete: true})
 		}
 	}
@@ -101,9 +101,9 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	return nil
 }
 
-// vacated returns the ownership records of the services that will have no instances left once writes
-// is committed. It also marks their names as no longer claimed.
-func (t *Tracker) vacated(writes []store.Write) map[Record]bool {
+// unclaimEmptiedServices returns the services whose last instance records the writes delete, and
+// removes those services from t.claimed. It does not change the store.
+func (t *Tracker) unclaimEmptiedServices(writes []store.Write) map[Record]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	deleted, vacated := map[Record]int{}, map[Record]bool{}

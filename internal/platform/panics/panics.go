@@ -14,18 +14,18 @@ import (
 
 // Recorder recovers panics. The zero value is ready, and it is safe for concurrent use.
 type Recorder struct {
-	n    atomic.Uint64 // number of recovered panics
-	last atomic.Value  // string: message and stack of the latest panic
+	count atomic.Uint64
+	last  atomic.Value // string: message and stack of the latest panic
 }
 
 // Count returns the number of recovered panics.
-func (p *Recorder) Count() uint64 { return p.n.Load() }
+func (p *Recorder) Count() uint64 { return p.count.Load() }
 
 // Catch runs f and reports whether it panicked. name labels the recorded panic.
 func (p *Recorder) Catch(name string, f func()) (caught bool) {
 	defer func() {
 		if x := recover(); x != nil {
-			p.n.Add(1)
+			p.count.Add(1)
 			p.last.Store(fmt.Sprintf("%s: %v\n%s", name, x, debug.Stack()))
 			caught = true
 		}
@@ -34,8 +34,8 @@ func (p *Recorder) Catch(name string, f func()) (caught bool) {
 	return false
 }
 
-// Restart runs f, and runs it again after each panic until ctx is done.
-func (p *Recorder) Restart(ctx context.Context, name string, f func()) {
+// RunWithRestart runs f, and runs it again after each panic until ctx is done.
+func (p *Recorder) RunWithRestart(ctx context.Context, name string, f func()) {
 	for p.Catch(name, f) && ctx.Err() == nil {
 		retry.Sleep(ctx, time.Second)
 	}

@@ -10,37 +10,37 @@ import (
 	"unicode/utf8"
 )
 
-// Maximum bytes in a transaction ID and in a document's kind, name and body. More is ErrInvalid.
+// Size limits of a transaction ID and of a document's fields. Exceeding one causes ErrInvalid.
 const (
-	MaxID   = 64
-	MaxKind = 64
-	MaxName = 512
-	MaxBody = 4 << 20
+	MaxIDBytes   = 64
+	MaxKindBytes = 64
+	MaxNameBytes = 512
+	MaxBodyBytes = 4 << 20
 )
 
 // Digest is a hash of a transaction's checks and writes, used to recognize a retry.
 type Digest [sha256.Size]byte
 
-// Validate returns an error wrapping ErrInvalid if a is malformed or exceeds a size limit.
-func (a Apply) Validate() error {
-	if a.ID == "" || len(a.ID) > MaxID || !utf8.ValidString(a.ID) {
-		return fmt.Errorf("%w: ID must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxID, a.ID)
+// Validate returns an error wrapping ErrInvalid if txn is malformed or exceeds a size limit.
+func (txn Transaction) Validate() error {
+	if txn.ID == "" || len(txn.ID) > MaxIDBytes || !utf8.ValidString(txn.ID) {
+		return fmt.Errorf("%w: ID must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxIDBytes, txn.ID)
 	}
-	if len(a.Checks)+len(a.Writes) == 0 {
-		return fmt.Errorf("%w: %s has neither checks nor writes", ErrInvalid, a.ID)
+	if len(txn.Checks)+len(txn.Writes) == 0 {
+		return fmt.Errorf("%w: %s has neither checks nor writes", ErrInvalid, txn.ID)
 	}
-	for _, c := range a.Checks {
+	for _, c := range txn.Checks {
 		if err := c.Key.Validate(); err != nil {
 			return err
 		}
 	}
-	written := make(map[Key]bool, len(a.Writes))
-	for _, w := range a.Writes {
+	written := make(map[Key]bool, len(txn.Writes))
+	for _, w := range txn.Writes {
 		if err := w.validate(); err != nil {
 			return err
 		}
 		if written[w.Key] {
-			return fmt.Errorf("%w: %s writes %s twice", ErrInvalid, a.ID, w.Key)
+			return fmt.Errorf("%w: %s writes %s twice", ErrInvalid, txn.ID, w.Key)
 		}
 		written[w.Key] = true
 	}
@@ -49,16 +49,16 @@ func (a Apply) Validate() error {
 
 // Validate returns an error wrapping ErrInvalid if k is malformed.
 func (k Key) Validate() error {
-	if k.Kind == "" || len(k.Kind) > MaxKind {
-		return fmt.Errorf("%w: kind must be 1 to %d bytes, got %q", ErrInvalid, MaxKind, k.Kind)
+	if k.Kind == "" || len(k.Kind) > MaxKindBytes {
+		return fmt.Errorf("%w: kind must be 1 to %d bytes, got %q", ErrInvalid, MaxKindBytes, k.Kind)
 	}
 	for _, r := range k.Kind {
 		if (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' {
 			return fmt.Errorf("%w: kind must contain only lowercase letters, digits and dashes, got %q", ErrInvalid, k.Kind)
 		}
 	}
-	if k.Name == "" || len(k.Name) > MaxName || !utf8.ValidString(k.Name) {
-		return fmt.Errorf("%w: name must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxName, k.Name)
+	if k.Name == "" || len(k.Name) > MaxNameBytes || !utf8.ValidString(k.Name) {
+		return fmt.Errorf("%w: name must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxNameBytes, k.Name)
 	}
 	for _, r := range k.Name {
 		if r < ' ' || r == 0x7f {
@@ -75,8 +75,8 @@ func (w Write) validate() error {
 	if w.Delete {
 		return nil
 	}
-	if len(w.Body) > MaxBody {
-		return fmt.Errorf("%w: the body of %s is %d bytes; the limit is %d", ErrInvalid, w.Key, len(w.Body), MaxBody)
+	if len(w.Body) > MaxBodyBytes {
+		return fmt.Errorf("%w: the body of %s is %d bytes; the limit is %d", ErrInvalid, w.Key, len(w.Body), MaxBodyBytes)
 	}
 	if !utf8.Valid(w.Body) || !json.Valid(w.Body) {
 		return fmt.Errorf("%w: the body of %s is not valid UTF-8 JSON", ErrInvalid, w.Key)
@@ -84,15 +84,15 @@ func (w Write) validate() error {
 	return nil
 }
 
-// OnlyDeletes reports whether a has writes and all of them are deletions.
-func (a Apply) OnlyDeletes() bool {
-	return len(a.Writes) > 0 && !slices.ContainsFunc(a.Writes, func(w Write) bool { return !w.Delete })
+// OnlyDeletes reports whether txn has writes and all of them are deletions.
+func (txn Transaction) OnlyDeletes() bool {
+	return len(txn.Writes) > 0 && !slices.ContainsFunc(txn.Writes, func(w Write) bool { return !w.Delete })
 }
 
-// CheckVersions compares the versions that a expects with the current documents, and returns a
+// CheckVersions compares the versions that txn expects with the current documents, and returns a
 // *ConflictError for the first mismatch. lookup must return the zero Document for a missing key.
-func (a Apply) CheckVersions(lookup func(Key) (Document, error)) error {
-	for _, c := range a.Checks {
+func (txn Transaction) CheckVersions(lookup func(Key) (Document, error)) error {
+	for _, c := range txn.Checks {
 		current, err := lookup(c.Key)
 		if err != nil {
 			return err
@@ -101,7 +101,7 @@ func (a Apply) CheckVersions(lookup func(Key) (Document, error)) error {
 			return &ConflictError{Key: c.Key, Expected: c.Version, Current: current}
 		}
 	}
-	for _, w := range a.Writes {
+	for _, w := range txn.Writes {
 		if w.Unconditional {
 			continue
 		}
@@ -116,43 +116,42 @@ func (a Apply) CheckVersions(lookup func(Key) (Document, error)) error {
 	return nil
 }
 
-// Digest hashes a's checks and writes, to tell a retry from another transaction that reuses its ID.
-func (a Apply) Digest() Digest {
+// Digest hashes txn's checks and writes, to tell a retry from a different use of the same ID.
+func (txn Transaction) Digest() Digest {
 	h := sha256.New()
-	putNumber(h, uint64(len(a.Checks)))
-	for _, c := range a.Checks {
-		putKey(h, c.Key)
-		putNumber(h, c.Version)
+	hashUint64(h, uint64(len(txn.Checks)))
+	for _, c := range txn.Checks {
+		hashKey(h, c.Key)
+		hashUint64(h, c.Version)
 	}
-	for _, w := range a.Writes {
-		putKey(h, w.Key)
-		putNumber(h, w.Expect)
-		putFlags(h, w.Unconditional, w.Delete)
+	for _, w := range txn.Writes {
+		hashKey(h, w.Key)
+		hashUint64(h, w.Expect)
+		hashBools(h, w.Unconditional, w.Delete)
 		if !w.Delete {
-			putBytes(h, w.Body)
+			hashLengthPrefixed(h, w.Body)
 		}
 	}
 	return Digest(h.Sum(nil))
 }
 
-// putKey adds k to h. Writes to a hash.Hash never fail.
-func putKey(h hash.Hash, k Key) {
-	putBytes(h, []byte(k.Kind))
-	putBytes(h, []byte(k.Name))
+func hashKey(h hash.Hash, k Key) {
+	hashLengthPrefixed(h, []byte(k.Kind))
+	hashLengthPrefixed(h, []byte(k.Name))
 }
 
-func putBytes(h hash.Hash, b []byte) {
-	putNumber(h, uint64(len(b)))
+func hashLengthPrefixed(h hash.Hash, b []byte) {
+	hashUint64(h, uint64(len(b)))
 	h.Write(b)
 }
 
-func putNumber(h hash.Hash, n uint64) {
+func hashUint64(h hash.Hash, n uint64) {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	h.Write(b[:])
 }
 
-func putFlags(h hash.Hash, flags ...bool) {
+func hashBools(h hash.Hash, flags ...bool) {
 	for _, f := range flags {
 		b := byte(0)
 		if f {

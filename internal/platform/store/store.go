@@ -4,10 +4,13 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // Key names one document.
@@ -21,14 +24,14 @@ func (k Key) String() string { return k.Kind + "/" + k.Name }
 // Document is one stored document at one version.
 type Document struct {
 	Key
-	// Version is the sequence of the commit that wrote the document. It is
-	// never zero for a document that exists, and never used twice for one key.
+	// Version is the sequence number of the commit that wrote the document. It is never zero for a
+	// document that exists, and never used twice for one key.
 	Version uint64
 	// Body is JSON, which the store preserves byte for byte.
 	Body []byte
 }
 
-// Write creates, replaces or deletes one document within a transaction ([Apply]).
+// Write creates, replaces or deletes one document within a [Transaction].
 type Write struct {
 	Key
 	// Expect is the version that the document must have. Zero means that it must not exist.
@@ -41,29 +44,27 @@ type Write struct {
 	Body   []byte
 }
 
-// Check makes a transaction ([Apply]) conditional on the version of a document that it does not
-// write. A zero Version means that the document must not exist.
+// Check makes a [Transaction] conditional on the version of a document that it does not write. A zero
+// Version means that the document must not exist.
 type Check struct {
 	Key
 	Version uint64
 }
 
-// Apply is a transaction: a set of checks and writes that is committed atomically.
-type Apply struct {
-	// ID is a required idempotency key of at most 64 bytes, retained for at least an hour. Repeating an
-	// Apply returns its original result. Reusing an ID with different checks or writes fails with
-	// ErrInvalid.
+// Transaction is a set of checks and writes that is committed atomically.
+type Transaction struct {
+	// ID is a required idempotency key of at most 64 bytes, retained for at least an hour. A retry
+	// returns the original result. Reusing an ID with different content fails with ErrInvalid.
 	ID     string
 	Checks []Check
-	// Writes has at most one entry per key. With no writes, passing the checks produces an empty
-	// commit.
+	// Writes has at most one entry per key. If it is empty, the commit has no changes.
 	Writes []Write
-	// Essential allows the Apply to use the engine's reserved space when the disk is full, as deletions
-	// always may. Set it for recovery actions, such as restoring a previous route.
+	// Essential lets the transaction use reserved space when the disk is full. Set it for recovery
+	// actions, such as restoring a previous route. Deletions do not need it.
 	Essential bool
 }
 
-// Result describes a successful Apply.
+// Result describes a committed transaction.
 type Result struct {
 	// Sequence identifies the commit, and is the new Version of every document that it wrote.
 	Sequence uint64
@@ -71,11 +72,11 @@ type Result struct {
 	Repeated bool
 }
 
-// Commit holds the changes made by one transaction ([Apply]), as delivered to watchers.
+// Commit holds the changes made by one [Transaction], as delivered to watchers.
 type Commit struct {
-	Sequence uint64
-	ApplyID  string
-	Changes  []Change
+	Sequence      uint64
+	TransactionID string
+	Changes       []Change
 }
 
 // Change is one document's new state within a commit.
@@ -84,32 +85,30 @@ type Change struct {
 	Deleted  bool // the document was removed by this commit
 }
 
-// Guarantee describes the store's durability, for display.
-type Guarantee struct {
+// Durability describes which failures a store's data survives, for display.
+type Durability struct {
 	Engine      string // "sqlite", "postgres", "memory"
 	Description string // the failures that the data survives, in one sentence
 }
 
-// Store is the system of record. All methods are safe for concurrent use.
-//
-// If Apply returns nil, the commit is durable. An error that wraps [ErrUnknown] means that it may
-// have been committed; repeat it with the same ID to find out. Any other error, such as a
-// [*ConflictError], [ErrFull] or [ErrReadOnly], means that nothing was written.
+// Store is the control plane's database of versioned JSON documents. It is safe for concurrent use.
 type Store interface {
 	// Get returns one document, or an error wrapping ErrNotFound.
 	Get(ctx context.Context, key Key) (Document, error)
-	// List returns the documents that match q, in bytewise order of kind and name, and the
-	// sequence of the snapshot they were read from. See [Query] for paging.
-	List(ctx context.Context, q Query) ([]Document, uint64, error)
-	Apply(ctx context.Context, a Apply) (Result, error)
-	// Watch delivers each commit after sequence from exactly once, in order. It returns ErrTooOld if
-	// those commits have been pruned; the caller should List and watch from the returned sequence. It
-	// returns ErrFuture if from is greater than the latest sequence.
-	Watch(ctx context.Context, from uint64) (Watcher, error)
+	// List returns the documents that match q, in bytewise order of kind and name. sequence identifies
+	// the newest commit in the snapshot that was read. See [Query] for paging.
+	List(ctx context.Context, q Query) (docs []Document, sequence uint64, err error)
+	// Apply commits txn atomically and durably. After [ErrUnknown], retry with the same ID to learn
+	// whether txn was committed. Any other error means that nothing was written.
+	Apply(ctx context.Context, txn Transaction) (Result, error)
+	// Watch delivers each commit newer than afterSequence exactly once, in order. It returns ErrTooOld
+	// if those commits have been pruned; List again to get a new starting point. It returns ErrFuture
+	// if afterSequence is ahead of the store.
+	Watch(ctx context.Context, afterSequence uint64) (Watcher, error)
 	// Incarnation returns a random ID generated when the store was created. Commit sequence numbers are
 	// comparable only between stores with the same ID.
 	Incarnation() string
-	Guarantee() Guarantee
+	Durability() Durability
 	// Close stops all watchers and releases locks. Later calls fail with ErrClosed.
 	Close() error
 }
@@ -132,17 +131,16 @@ var (
 	ErrFull     = errors.New("disk is full")
 	ErrReadOnly = errors.New("store is read-only")
 	ErrInvalid  = errors.New("invalid request")
-	// ErrGone reports that the store's open files were removed or replaced, so further writes would be
-	// lost. It is permanent: Apply and watches fail, but reads continue. An Apply that was committing
-	// at the time fails with both ErrUnknown and ErrGone, which retrying does not resolve. ErrGone
-	// alone means that nothing was written.
+	// ErrGone means that the store's files were removed or replaced. Writes and watches then fail
+	// permanently, but reads continue. Nothing was written unless the error also wraps ErrUnknown,
+	// which retrying cannot resolve in this case.
 	ErrGone = errors.New("the store's files were removed or replaced")
 )
 
 // ConflictError reports that a document did not have the expected version. Nothing was written.
 type ConflictError struct {
 	Key Key
-	// Expected is the version that the Apply required, or zero if it required no document.
+	// Expected is the version that the transaction required, or zero if it required no document.
 	Expected uint64
 	// Current is the stored document. Its Version is zero if there is none.
 	Current Document
@@ -160,3 +158,40 @@ func AsConflict(err error) *ConflictError {
 
 // Retention is how long a store keeps commits for watchers, and transaction IDs to detect retries.
 const Retention = time.Hour
+
+// Query selects documents for [Store.List]. The zero Query selects all documents.
+//
+// To read in pages, set Limit and repeat the query with After set to the last name returned, until
+// a page is shorter than Limit. Each page is a separate snapshot: a document that exists throughout
+// appears exactly once, and one created or deleted meanwhile appears at most once. To catch up with
+// such changes, watch from the first page's sequence.
+type Query struct {
+	Kind   string // required if any other field is set
+	Prefix string // literal, case-sensitive name prefix
+	After  string // cursor: only greater names match; the document need not exist
+	Limit  int    // maximum number of documents; zero means no limit
+}
+
+// Validate returns an error wrapping ErrInvalid if q is malformed.
+func (q Query) Validate() error {
+	if q != (Query{}) && (q.Kind == "" || q.Limit < 0) {
+		return fmt.Errorf("%w: a query needs a kind and a non-negative limit", ErrInvalid)
+	}
+	if q.After != "" {
+		return Key{Kind: q.Kind, Name: q.After}.Validate()
+	}
+	return nil
+}
+
+// afterAllNames sorts after every valid name.
+var afterAllNames = strings.Repeat(string(utf8.MaxRune), MaxNameBytes/utf8.UTFMax+1)
+
+// Range returns the key range that q selects: names in [startName, endName) within kind. q must be
+// valid and have a Kind. All results are empty if no valid key can match.
+func (q Query) Range() (kind, startName, endName string) {
+	if (Key{Kind: q.Kind, Name: cmp.Or(q.Prefix, "any")}).Validate() != nil {
+		return "", "", ""
+	}
+	// A space is the lowest character that a name may contain.
+	return q.Kind, max(q.Prefix, q.After+" "), q.Prefix + afterAllNames
+}

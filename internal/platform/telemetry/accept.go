@@ -16,7 +16,7 @@ import (
 // enough: a process that is out of file descriptors accepts a connection whenever another closes.
 const recoveryPeriod = 10 * time.Second
 
-func newAcceptErrors() *prometheus.CounterVec {
+func newAcceptErrorCounter() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_accept_errors_total", Help: "Number of failures to accept a connection, by listener.",
 	}, []string{"listener"})
@@ -56,7 +56,7 @@ func (l *instrumentedListener) recordFailure(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastFailure = l.now()
-	if l.throttle.Failed(l.lastFailure) {
+	if l.throttle.RecordFailure(l.lastFailure) {
 		l.log.Warn("cannot accept connections; retrying", "error", err, "downtime", l.throttle.Downtime(l.lastFailure))
 	}
 }
@@ -67,6 +67,6 @@ func (l *instrumentedListener) recordSuccess() {
 	if l.lastFailure.IsZero() || l.now().Sub(l.lastFailure) < recoveryPeriod {
 		return
 	}
-	l.log.Info("accepting connections again", "downtime", l.throttle.Recovered(l.lastFailure))
+	l.log.Info("accepting connections again", "downtime", l.throttle.RecordSuccess(l.lastFailure))
 	l.lastFailure = time.Time{}
 }

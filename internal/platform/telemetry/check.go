@@ -20,15 +20,15 @@ type Note string
 
 func (r Note) Error() string { return string(r) }
 
-// check is a named readiness check. At most one run is in progress, so hung runs do not accumulate.
-type check struct {
+// readinessCheck is a named readiness check. At most one run is in progress, so hung runs do not accumulate.
+type readinessCheck struct {
 	name string
 	run  func() error
 
-	mu      sync.Mutex
-	pending chan struct{} // closed when the current run finishes; nil if idle
-	since   time.Time     // when the latest run started
-	last    error         // result of the last finished run
+	mu        sync.Mutex
+	pending   chan struct{} // closed when the current run finishes; nil if idle
+	startedAt time.Time     // of the latest run
+	lastErr   error         // result of the last finished run
 }
 
 func (o *Ops) runChecks() []checkResult {
@@ -51,7 +51,7 @@ func (o *Ops) runChecks() []checkResult {
 				expired = true
 			}
 		}
-		out[i] = checkResult{name: c.name, err: c.outcome(waits[i])}
+		out[i] = checkResult{name: c.name, err: c.resultOrTimeout(waits[i])}
 		if errors.As(out[i].err, &out[i].note) {
 			out[i].err = nil
 		}
@@ -61,18 +61,18 @@ func (o *Ops) runChecks() []checkResult {
 
 // start runs the readiness check in the background unless it is already running, and returns a
 // channel that is closed when that run finishes.
-func (c *check) start() <-chan struct{} {
+func (c *readinessCheck) start() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pending != nil {
 		return c.pending
 	}
 	done := make(chan struct{})
-	c.pending, c.since = done, time.Now()
+	c.pending, c.startedAt = done, time.Now()
 	go func() {
 		err := c.runRecovering()
 		c.mu.Lock()
-		c.last, c.pending = err, nil
+		c.lastErr, c.pending = err, nil
 		c.mu.Unlock()
 		close(done)
 	}()
@@ -80,7 +80,7 @@ func (c *check) start() <-chan struct{} {
 }
 
 // runRecovering runs the check and converts a panic into an error.
-func (c *check) runRecovering() (err error) {
+func (c *readinessCheck) runRecovering() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("the readiness check panicked: %v", p)
@@ -92,14 +92,14 @@ func (c *check) runRecovering() (err error) {
 	return c.run()
 }
 
-// outcome returns the readiness check's result if done is closed, and otherwise a timeout error.
-func (c *check) outcome(done <-chan struct{}) error {
+// resultOrTimeout returns the readiness check's result if done is closed, and otherwise a timeout error.
+func (c *readinessCheck) resultOrTimeout(done <-chan struct{}) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	select {
 	case <-done:
-		return c.last
+		return c.lastErr
 	default:
-		return fmt.Errorf("the readiness check has not finished after %s", time.Since(c.since).Round(time.Second))
+		return fmt.Errorf("the readiness check has not finished after %s", time.Since(c.startedAt).Round(time.Second))
 	}
 }

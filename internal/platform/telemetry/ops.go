@@ -30,15 +30,15 @@ type Ops struct {
 	acceptErrors *prometheus.CounterVec
 	running      sync.WaitGroup
 
-	mu      sync.Mutex
-	checks  []*check
-	profile bool // serve pprof on non-loopback addresses too
+	mu          sync.Mutex
+	checks      []*readinessCheck
+	publicPprof bool // serve pprof on non-loopback addresses too
 }
 
 // NewOps returns a health and metrics server that is not yet listening. log may be nil.
 func NewOps(log *slog.Logger) *Ops {
 	log = cmp.Or(log, slog.Default())
-	o := &Ops{log: log, registry: prometheus.NewRegistry(), acceptErrors: newAcceptErrors()}
+	o := &Ops{log: log, registry: prometheus.NewRegistry(), acceptErrors: newAcceptErrorCounter()}
 	o.registry.MustRegister(o.acceptErrors, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	o.server = &http.Server{ReadHeaderTimeout: 5 * time.Second}
 	return o
@@ -49,7 +49,7 @@ func NewOps(log *slog.Logger) *Ops {
 func (o *Ops) EnableProfiling() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.profile = true
+	o.publicPprof = true
 }
 
 // Registry returns the registry served at /metrics.
@@ -60,7 +60,7 @@ func (o *Ops) Registry() *prometheus.Registry { return o.registry }
 func (o *Ops) AddCheck(name string, run func() error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	c := &check{name: name, run: run}
+	c := &readinessCheck{name: name, run: run}
 	for i, old := range o.checks {
 		if old.name == name {
 			o.checks[i] = c
@@ -81,13 +81,13 @@ func (o *Ops) Ready() error {
 	return errors.Join(failed...)
 }
 
-// handler serves the health, readiness and metrics endpoints, and pprof if profiles is set.
-func (o *Ops) handler(profiles bool) http.Handler {
+// handler serves the health, readiness and metrics endpoints, and optionally pprof.
+func (o *Ops) handler(servePprof bool) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
 	mux.HandleFunc("GET /readyz", o.readyz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(o.registry, promhttp.HandlerOpts{Registry: o.registry}))
-	if profiles {
+	if servePprof {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -102,7 +102,7 @@ func (o *Ops) servesProfiles(addr net.Addr) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	tcp, ok := addr.(*net.TCPAddr)
-	return o.profile || ok && tcp.IP.IsLoopback()
+	return o.publicPprof || ok && tcp.IP.IsLoopback()
 }
 
 func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {

@@ -21,7 +21,7 @@ func TestHandshake_DisconnectIsNotAWarning(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		ours, theirs := net.Pipe()
-		s := &split{Splitter: Splitter{Log: slog.New(slog.NewTextHandler(&log, nil))}, ctx: context.Background()}
+		s := &dispatcher{Splitter: Splitter{Log: slog.New(slog.NewTextHandler(&log, nil))}, ctx: context.Background()}
 		s.handshakeFailed(&handshakeConn{Conn: ours}, err)
 		theirs.Close()
 		if strings.Contains(log.String(), "level=WARN") != warns {

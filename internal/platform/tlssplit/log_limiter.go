@@ -10,51 +10,51 @@ import (
 const (
 	// failureLogInterval is the minimum time between warnings for the same host and error.
 	failureLogInterval = time.Minute
-	// maxSources limits how many pairs of host and error are tracked. Any others share one entry.
-	maxSources = 1000
+	// maxFailureKeys limits how many pairs of host and error are tracked. The rest share one entry.
+	maxFailureKeys = 1000
 )
 
 // logLimiter rate-limits warnings about failed handshakes. The zero value is ready to use.
 type logLimiter struct {
-	mu      sync.Mutex
-	sources map[string]*sourceState // keyed by remote host and error
+	mu       sync.Mutex
+	warnings map[string]*warningState // keyed by remote host and error
 }
 
-// sourceState counts the handshake warnings suppressed for one host and error since loggedAt.
-type sourceState struct {
+// warningState counts the handshake warnings suppressed for one host and error since evictionsLoggedAt.
+type warningState struct {
 	loggedAt   time.Time
 	suppressed int
 }
 
-// hostOf returns a without its port.
-func hostOf(a net.Addr) string {
-	host, _, err := net.SplitHostPort(a.String())
+func hostWithoutPort(addr net.Addr) string {
+	host, _, err := net.SplitHostPort(addr.String())
 	if err != nil {
-		return a.String()
+		return addr.String()
 	}
 	return host
 }
 
-// allow records a failed handshake for source (a remote host and error) and reports whether to log
-// it. If so, it also returns the number of failures suppressed since that source's last warning.
-func (l *logLimiter) allow(source string, now time.Time) (suppressed int, ok bool) {
+// allow records a failed handshake and reports whether to log it. key combines the remote host and
+// the error. suppressed counts the failures with that key that were not logged since the last
+// warning.
+func (l *logLimiter) allow(key string, now time.Time) (suppressed int, shouldLog bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.sources == nil {
-		l.sources = map[string]*sourceState{}
+	if l.warnings == nil {
+		l.warnings = map[string]*warningState{}
 	}
-	if len(l.sources) >= maxSources && l.sources[source] == nil {
-		maps.DeleteFunc(l.sources, func(_ string, s *sourceState) bool {
+	if len(l.warnings) >= maxFailureKeys && l.warnings[key] == nil {
+		maps.DeleteFunc(l.warnings, func(_ string, s *warningState) bool {
 			return now.Sub(s.loggedAt) >= failureLogInterval
 		})
 	}
-	if len(l.sources) >= maxSources && l.sources[source] == nil {
-		source = ""
+	if len(l.warnings) >= maxFailureKeys && l.warnings[key] == nil {
+		key = ""
 	}
-	x := l.sources[source]
+	x := l.warnings[key]
 	switch {
 	case x == nil:
-		l.sources[source] = &sourceState{loggedAt: now}
+		l.warnings[key] = &warningState{loggedAt: now}
 		return 0, true
 	case now.Sub(x.loggedAt) < failureLogInterval:
 		x.suppressed++

@@ -10,8 +10,8 @@ import (
 func TestLogLimiter_OncePerSourcePerMinute(t *testing.T) {
 	var l logLimiter
 	now := time.Now()
-	one := hostOf(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 1000})
-	if again := hostOf(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 2000}); one != again || one != "10.0.0.1" {
+	one := hostWithoutPort(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 1000})
+	if again := hostWithoutPort(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 2000}); one != again || one != "10.0.0.1" {
 		t.Errorf("hostOf = %s and %s, want 10.0.0.1", one, again)
 	}
 	if _, ok := l.allow(one, now); !ok {
@@ -37,15 +37,15 @@ func TestLogLimiter_BoundsSources(t *testing.T) {
 	var l logLimiter
 	now := time.Now()
 	logged := 0
-	for i := range 3 * maxSources {
+	for i := range 3 * maxFailureKeys {
 		if _, ok := l.allow(fmt.Sprint(i), now); ok {
 			logged++
 		}
 	}
-	if len(l.sources) > maxSources+1 || logged > maxSources+1 {
-		t.Errorf("too many sources: %d tracked, %d logged", len(l.sources), logged)
+	if len(l.warnings) > maxFailureKeys+1 || logged > maxFailureKeys+1 {
+		t.Errorf("too many sources: %d tracked, %d logged", len(l.warnings), logged)
 	}
-	if l.allow("late", now.Add(failureLogInterval)); len(l.sources) > 2 {
-		t.Errorf("%d sources remain after expiry", len(l.sources))
+	if l.allow("late", now.Add(failureLogInterval)); len(l.warnings) > 2 {
+		t.Errorf("%d sources remain after expiry", len(l.warnings))
 	}
 }

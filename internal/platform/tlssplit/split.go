@@ -21,7 +21,7 @@ import (
 
 // Splitter divides the connections of one TLS port between two listeners. Only Match is required.
 type Splitter struct {
-	// Match selects the connections for the first listener.
+	// Match reports whether a connection goes to the first listener that Split returns.
 	Match func(cs tls.ConnectionState, now time.Time) bool
 
 	Log              *slog.Logger  // for failed handshakes; defaults to slog.Default
@@ -35,20 +35,21 @@ func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.L
 	o.Log = cmp.Or(o.Log, slog.Default())
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
 	o.MaxHandshakes = cmp.Or(o.MaxHandshakes, 512)
-	s := &split{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), slots: make(chan struct{}, o.MaxHandshakes), open: 2, failed: make(chan struct{})}
+	s := &dispatcher{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), permits: make(chan struct{}, o.MaxHandshakes), open: 2, acceptDone: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.matched, s.others = newSubListener(s), newSubListener(s)
 	s.running.Go(s.acceptLoop)
 	return s.matched, s.others
 }
 
-// split accepts TLS connections on ln and routes each to the matched or others listener.
-type split struct {
+// dispatcher runs the accept loop for one call to Splitter.Split. It sends a connection to the
+// matched listener if Splitter.Match returns true, and to the others listener if not.
+type dispatcher struct {
 	Splitter
 	ln              net.Listener
 	cfg             *tls.Config
 	matched, others *subListener
-	slots           chan struct{} // semaphore that enforces MaxHandshakes
+	permits         chan struct{} // semaphore that enforces MaxHandshakes
 
 	ctx     context.Context // canceled when both sublisteners are closed
 	cancel  context.CancelFunc
@@ -56,19 +57,19 @@ type split struct {
 
 	limiter logLimiter
 
-	mu        sync.Mutex
-	pending   []*handshakeConn // may not have sent a ClientHello; oldest first
-	evictions int              // idle connections closed since the warning at loggedAt
-	loggedAt  time.Time
-	open      int   // number of open sublisteners
-	err       error // the final Accept error; set before failed is closed
-	failed    chan struct{}
+	mu                sync.Mutex
+	pending           []*handshakeConn // connections that may not have sent a ClientHello; oldest first
+	evictions         int              // idle connections closed since evictionsLoggedAt
+	evictionsLoggedAt time.Time
+	open              int   // number of open sublisteners
+	err               error // the final Accept error; set before acceptDone is closed
+	acceptDone        chan struct{}
 }
 
-func (s *split) acceptLoop() {
-	defer close(s.failed)
+func (s *dispatcher) acceptLoop() {
+	defer close(s.acceptDone)
 	for {
-		if !s.acquireSlot() {
+		if !s.acquireHandshakePermit() {
 			s.err = net.ErrClosed
 			return
 		}
@@ -82,24 +83,24 @@ func (s *split) acceptLoop() {
 		s.pending = append(s.pending, x)
 		s.mu.Unlock()
 		s.running.Go(func() {
-			defer func() { <-s.slots }()
+			defer func() { <-s.permits }()
 			defer s.removePending(x)
 			s.handshake(x)
 		})
 	}
 }
 
-// acquireSlot waits until MaxHandshakes allows another handshake, and returns false if the listener
-// is closed. While waiting it closes idle connections, which could otherwise block all clients.
-func (s *split) acquireSlot() bool {
+// acquireHandshakePermit waits until MaxHandshakes allows another handshake. It returns false if the
+// listener is closed. While waiting it closes idle connections, so they cannot block other clients.
+func (s *dispatcher) acquireHandshakePermit() bool {
 	for {
 		select {
-		case s.slots <- struct{}{}:
+		case s.permits <- struct{}{}:
 			return true
 		default:
 		}
 		select {
-		case s.slots <- struct{}{}:
+		case s.permits <- struct{}{}:
 			return true
 		case <-time.After(s.evictIdle()):
 		case <-s.ctx.Done():
@@ -110,7 +111,7 @@ func (s *split) acquireSlot() bool {
 
 // evictIdle closes the oldest connection that has sent no ClientHello within helloTimeout. It returns
 // the delay until the next check.
-func (s *split) evictIdle() time.Duration {
+func (s *dispatcher) evictIdle() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pending = slices.DeleteFunc(s.pending, func(x *handshakeConn) bool { return x.gotHello.Load() })
@@ -124,21 +125,21 @@ func (s *split) evictIdle() time.Duration {
 	s.pending = s.pending[1:]
 	x.evicted.Store(true)
 	_ = x.Close() // aborts the handshake
-	if s.evictions++; time.Since(s.loggedAt) > evictionLogInterval {
+	if s.evictions++; time.Since(s.evictionsLoggedAt) > evictionLogInterval {
 		s.Log.Warn("too many pending TLS handshakes; closing idle connections", "closed", s.evictions, "last_remote", x.RemoteAddr().String())
-		s.evictions, s.loggedAt = 0, time.Now()
+		s.evictions, s.evictionsLoggedAt = 0, time.Now()
 	}
 	return helloTimeout
 }
 
-func (s *split) removePending(x *handshakeConn) {
+func (s *dispatcher) removePending(conn *handshakeConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pending = slices.DeleteFunc(s.pending, func(y *handshakeConn) bool { return x == y })
+	s.pending = slices.DeleteFunc(s.pending, func(y *handshakeConn) bool { return conn == y })
 }
 
 const (
-	// helloTimeout is how long a client may take to send its ClientHello at the MaxHandshakes limit.
+	// helloTimeout is the deadline for a ClientHello. It applies only once MaxHandshakes is reached.
 	helloTimeout        = time.Second
 	evictionLogInterval = 10 * time.Second
 )
@@ -151,7 +152,7 @@ type handshakeConn struct {
 	evicted    atomic.Bool // closed by evictIdle
 }
 
-// withHelloTracking returns a copy of cfg that marks each connection when its ClientHello arrives.
+// withHelloTracking returns a copy of cfg that sets handshakeConn.gotHello on each ClientHello.
 func withHelloTracking(cfg *tls.Config) *tls.Config {
 	next := cfg.GetConfigForClient
 	cfg = cfg.Clone()
@@ -169,7 +170,7 @@ func withHelloTracking(cfg *tls.Config) *tls.Config {
 
 // acceptWithRetry accepts a connection, retrying temporary errors such as running out of file
 // descriptors.
-func (s *split) acceptWithRetry() (net.Conn, error) {
+func (s *dispatcher) acceptWithRetry() (net.Conn, error) {
 	backoff := retry.Backoff{Initial: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := s.ln.Accept()
@@ -184,7 +185,7 @@ func (s *split) acceptWithRetry() (net.Conn, error) {
 	}
 }
 
-func (s *split) handshake(raw *handshakeConn) {
+func (s *dispatcher) handshake(raw *handshakeConn) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.HandshakeTimeout)
 	defer cancel()
 	conn := tls.Server(raw, s.cfg)
@@ -199,7 +200,7 @@ func (s *split) handshake(raw *handshakeConn) {
 	to.deliver(conn)
 }
 
-func (s *split) now() time.Time {
+func (s *dispatcher) now() time.Time {
 	if s.cfg.Time == nil {
 		return time.Now()
 	}
@@ -208,11 +209,11 @@ func (s *split) now() time.Time {
 
 // handshakeFailed closes the connection and logs the cause, because the client receives only a TLS
 // alert. Client disconnects are logged at debug level.
-func (s *split) handshakeFailed(raw *handshakeConn, err error) {
+func (s *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 	level, suppressed := slog.LevelDebug, 0
 	if s.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !raw.evicted.Load() {
 		var warn bool
-		if suppressed, warn = s.limiter.allow(hostOf(raw.RemoteAddr())+" "+err.Error(), time.Now()); warn {
+		if suppressed, warn = s.limiter.allow(hostWithoutPort(raw.RemoteAddr())+" "+err.Error(), time.Now()); warn {
 			level = slog.LevelWarn
 		}
 	}
@@ -220,9 +221,9 @@ func (s *split) handshakeFailed(raw *handshakeConn, err error) {
 	_ = raw.Close()
 }
 
-// release records that one of the two listeners returned by Split was closed. Once both are, it
+// subListenerClosed records that one of the two listeners returned by Split was closed. Once both are, it
 // closes the underlying listener and waits for all goroutines.
-func (s *split) release() error {
+func (s *dispatcher) subListenerClosed() error {
 	s.mu.Lock()
 	s.open--
 	last := s.open == 0
@@ -241,14 +242,14 @@ func (s *split) release() error {
 
 // subListener is one of the two listeners that Splitter.Split returns.
 type subListener struct {
-	split *split
-	conns chan *tls.Conn
-	once  sync.Once
-	done  chan struct{}
+	parent *dispatcher
+	conns  chan *tls.Conn
+	once   sync.Once
+	done   chan struct{}
 }
 
-func newSubListener(s *split) *subListener {
-	return &subListener{split: s, conns: make(chan *tls.Conn), done: make(chan struct{})}
+func newSubListener(s *dispatcher) *subListener {
+	return &subListener{parent: s, conns: make(chan *tls.Conn), done: make(chan struct{})}
 }
 
 func (l *subListener) deliver(conn *tls.Conn) {
@@ -256,7 +257,7 @@ func (l *subListener) deliver(conn *tls.Conn) {
 	case l.conns <- conn:
 	case <-l.done:
 		_ = conn.Close()
-	case <-l.split.ctx.Done():
+	case <-l.parent.ctx.Done():
 		_ = conn.Close()
 	}
 }
@@ -267,17 +268,17 @@ func (l *subListener) Accept() (net.Conn, error) {
 		return conn, nil
 	case <-l.done:
 		return nil, net.ErrClosed
-	case <-l.split.failed:
-		return nil, l.split.err
+	case <-l.parent.acceptDone:
+		return nil, l.parent.err
 	}
 }
 
 func (l *subListener) Close() (err error) {
 	l.once.Do(func() {
 		close(l.done)
-		err = l.split.release()
+		err = l.parent.subListenerClosed()
 	})
 	return err
 }
 
-func (l *subListener) Addr() net.Addr { return l.split.ln.Addr() }
+func (l *subListener) Addr() net.Addr { return l.parent.ln.Addr() }

@@ -17,7 +17,7 @@ func TestSplit_IdleClientTimesOutWithoutBlocking(t *testing.T) {
 	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: 2 * time.Second}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.MayUseInternalGRPC, HandshakeTimeout: 2 * time.Second}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	idle := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
 	host := newRole(t, a, identity.Host, "h", time.Now)
 	cfg := host.ClientTLS(identity.Control)
@@ -44,7 +44,7 @@ func TestSplit_ListenersCloseIndependently(t *testing.T) {
 	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.MayUseInternalGRPC}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	if err := roles.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestSplit_IdleClientsDoNotExhaustSlots(t *testing.T) {
 	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Hour, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.MayUseInternalGRPC, HandshakeTimeout: time.Hour, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for i := range 6 {
 		conn := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
@@ -97,7 +97,7 @@ func TestSplit_BoundsConcurrentHandshakes(t *testing.T) {
 	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Second, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.MayUseInternalGRPC, HandshakeTimeout: time.Second, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for range 5 {
 		closers = append(closers, must[net.Conn](t)(net.Dial("tcp", ln.Addr().String())))
@@ -114,7 +114,7 @@ func TestSplit_BoundsConcurrentHandshakes(t *testing.T) {
 	if err := <-dialled; err != nil {
 		t.Error(err)
 	}
-	if n := cap(roles.(*subListener).split.slots); n != 2 {
+	if n := cap(roles.(*subListener).parent.permits); n != 2 {
 		t.Errorf("%d slots", n)
 	}
 	for _, c := range closers {

@@ -19,19 +19,18 @@ import (
 )
 
 const (
-	maxLabel      = 128     // bytes in a zone or revision
-	maxIdentifier = 512     // bytes in a string that has no other rule
-	maxText       = 4096    // bytes in diagnostic text
-	maxCSR        = 8192    // bytes in a certificate request
-	maxElements   = 100_000 // elements in a list or map
+	maxLabelBytes      = 128     // bytes in a zone or revision
+	maxIdentifierBytes = 512     // bytes in a string that has no other rule
+	maxTextBytes       = 4096    // bytes in diagnostic text
+	maxCSRBytes        = 8192    // bytes in a certificate request
+	maxElements        = 100_000 // elements in a list or map
 )
 
 // A stringRule validates a string field of a request, and returns its possibly shortened value.
 type stringRule func(string) (string, error)
 
-// stringRules holds the rules for request fields that are not validated as an [Identifier], keyed by
-// Message.field or by field name. Informational fields are shortened instead of rejected, so that a
-// long error message cannot disconnect a host.
+// stringRules maps "Message.field", or a bare field name, to the field's rule. Other fields must pass
+// [Identifier]. Informational fields are truncated, so that a long error cannot disconnect a host.
 var stringRules = map[string]stringRule{
 	"zone":     ruleFromValidator(Label),
 	"revision": ruleFromValidator(Label),
@@ -39,25 +38,25 @@ var stringRules = map[string]stringRule{
 	"RegisterRequest.address": ruleFromValidator(Address),
 	"InstanceReport.address":  ruleFromValidator(Address),
 	"InstanceOffer.address":   ruleFromValidator(Address),
-	"RelayState.address":      listenerAddress,
-	"credit_address":          listenerAddress,
-	"public_address":          listenerAddress,
+	"RelayState.address":      normalizeAddress,
+	"credit_address":          normalizeAddress,
+	"public_address":          normalizeAddress,
 
-	"ReportOutcomesRequest.zone":     singleLine(maxLabel),
-	"ReportOutcomesRequest.revision": singleLine(maxLabel),
-	"DependencyReport.name":          singleLine(maxIdentifier),
-	"library":                        singleLine(maxIdentifier),
-	"nack_reason":                    singleLine(maxIdentifier),
-	"token":                          singleLine(maxIdentifier),
-	"assignment_token":               singleLine(maxText),
-	"detail":                         singleLine(maxText),
-	"exit_status":                    singleLine(maxText),
-	"persist_error":                  singleLine(maxText),
-	"previous_exit":                  singleLine(maxText),
-	"reason":                         singleLine(maxText),
-	"unschedulable_reason":           singleLine(maxText),
-	"error":                          truncateText,
-	"last_lines":                     truncateText,
+	"ReportOutcomesRequest.zone":     singleLine(maxLabelBytes),
+	"ReportOutcomesRequest.revision": singleLine(maxLabelBytes),
+	"DependencyReport.name":          singleLine(maxIdentifierBytes),
+	"library":                        singleLine(maxIdentifierBytes),
+	"nack_reason":                    singleLine(maxIdentifierBytes),
+	"token":                          singleLine(maxIdentifierBytes),
+	"assignment_token":               singleLine(maxTextBytes),
+	"detail":                         singleLine(maxTextBytes),
+	"exit_status":                    singleLine(maxTextBytes),
+	"persist_error":                  singleLine(maxTextBytes),
+	"previous_exit":                  singleLine(maxTextBytes),
+	"reason":                         singleLine(maxTextBytes),
+	"unschedulable_reason":           singleLine(maxTextBytes),
+	"error":                          multiLine(maxTextBytes),
+	"last_lines":                     multiLine(maxTextBytes),
 }
 
 // checkedByHandler lists the request fields that API handlers validate instead of this package.
@@ -71,12 +70,17 @@ func ruleFromValidator(check func(string) error) stringRule {
 	return func(s string) (string, error) { return s, check(s) }
 }
 
-// listenerAddress lowercases s, as machine names may have capitals, and validates it as HOST:PORT.
-func listenerAddress(s string) (string, error) { return ruleFromValidator(Address)(strings.ToLower(s)) }
+// normalizeAddress lowercases s, as machine names may have capitals, and validates it as HOST:PORT.
+func normalizeAddress(s string) (string, error) {
+	return ruleFromValidator(Address)(strings.ToLower(s))
+}
 
-func truncateText(s string) (string, error) { return truncate(s, maxText), nil }
+// multiLine returns a rule that truncates to limit bytes and keeps newlines.
+func multiLine(limit int) stringRule {
+	return func(s string) (string, error) { return truncate(s, limit), nil }
+}
 
-// singleLine returns a rule that truncates to limit bytes and blanks unprintable characters.
+// singleLine returns a rule that keeps limit bytes and replaces unprintable characters with spaces.
 func singleLine(limit int) stringRule {
 	return func(s string) (string, error) {
 		return strings.Map(func(r rune) rune {
@@ -125,19 +129,19 @@ func checkMessage(m protoreflect.Message) error {
 	return nil
 }
 
-// field is a variable-size protobuf field and the rule that validates its strings.
-type field struct {
+// fieldValidator enforces the limits on one variable-size protobuf field.
+type fieldValidator struct {
 	desc protoreflect.FieldDescriptor
 	rule stringRule
 }
 
-var fieldCache sync.Map // message descriptor to []field
+var fieldCache sync.Map // message descriptor to []fieldValidator
 
-func fieldsToValidate(message protoreflect.MessageDescriptor) []field {
+func fieldsToValidate(message protoreflect.MessageDescriptor) []fieldValidator {
 	if cached, ok := fieldCache.Load(message); ok {
-		return cached.([]field)
+		return cached.([]fieldValidator)
 	}
-	var fields []field
+	var fields []fieldValidator
 	for i := range message.Fields().Len() {
 		desc := message.Fields().Get(i)
 		name := string(desc.Name())
@@ -146,7 +150,7 @@ func fieldsToValidate(message protoreflect.MessageDescriptor) []field {
 		if checkedByHandler[qualified] || !variable && name != "csr_pem" {
 			continue
 		}
-		f := field{desc, ruleFromValidator(Identifier)}
+		f := fieldValidator{desc, ruleFromValidator(Identifier)}
 		for _, key := range []string{name, qualified} {
 			if rule := stringRules[key]; rule != nil {
 				f.rule = rule
@@ -158,7 +162,7 @@ func fieldsToValidate(message protoreflect.MessageDescriptor) []field {
 	return fields
 }
 
-func (f field) check(m protoreflect.Message) (err error) {
+func (f fieldValidator) check(m protoreflect.Message) (err error) {
 	value := m.Get(f.desc)
 	switch {
 	case f.desc.IsList() && value.List().Len() > maxElements,
@@ -177,7 +181,7 @@ func (f field) check(m protoreflect.Message) (err error) {
 	}
 }
 
-func (f field) checkMap(entries protoreflect.Map) error {
+func (f fieldValidator) checkMap(entries protoreflect.Map) error {
 	for key, value := range entries.Range {
 		set := func(v protoreflect.Value) { entries.Set(key, v) }
 		err := cmp.Or(Identifier(key.String()), f.checkValue(f.desc.MapValue().Kind(), value, set))
@@ -189,12 +193,12 @@ func (f field) checkMap(entries protoreflect.Map) error {
 }
 
 // checkValue validates one value of the field, and calls set if the field's rule rewrites it.
-func (f field) checkValue(kind protoreflect.Kind, v protoreflect.Value, set func(protoreflect.Value)) error {
+func (f fieldValidator) checkValue(kind protoreflect.Kind, v protoreflect.Value, set func(protoreflect.Value)) error {
 	switch kind {
 	case protoreflect.MessageKind:
 		return checkMessage(v.Message())
 	case protoreflect.BytesKind:
-		return checkLength(len(v.Bytes()), maxCSR)
+		return checkLength(len(v.Bytes()), maxCSRBytes)
 	case protoreflect.StringKind:
 		s, err := f.rule(v.String())
 		if s != v.String() {

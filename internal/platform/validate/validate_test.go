@@ -47,8 +47,8 @@ func TestRequest_RejectsFieldsOutOfBounds(t *testing.T) {
 }
 
 func TestRequest_ShortensDiagnostics(t *testing.T) {
-	got := &pb.InstanceReport{Detail: "a\nb", LastLines: []string{strings.Repeat("€", maxText)}}
-	want := &pb.InstanceReport{Detail: "a b", LastLines: []string{strings.Repeat("€", maxText/3)}}
+	got := &pb.InstanceReport{Detail: "a\nb", LastLines: []string{strings.Repeat("€", maxTextBytes)}}
+	want := &pb.InstanceReport{Detail: "a b", LastLines: []string{strings.Repeat("€", maxTextBytes/3)}}
 	if err := Request(got); err != nil || !proto.Equal(got, want) {
 		t.Errorf("got %.100v, %v", got, err)
 	}
@@ -63,7 +63,7 @@ func TestRequest_AllowsArbitraryCommands(t *testing.T) {
 
 // Rejecting one of these messages would close the sender's stream.
 func TestRequest_NeverRejectsFreeText(t *testing.T) {
-	text := strings.Repeat("\t\x1b[31m\u00a0\n", maxText)
+	text := strings.Repeat("\t\x1b[31m\u00a0\n", maxTextBytes)
 	for _, m := range []proto.Message{
 		&pb.InstanceReport{Detail: text, ExitStatus: text, PreviousExit: text, LastLines: []string{text}},
 		&pb.DependencyReport{Name: text, Detail: text},

@@ -18,7 +18,7 @@ func checkLength(n, limit int) error {
 
 // Identifier returns an error unless s is at most 512 bytes of printable text.
 func Identifier(s string) error {
-	if err := checkLength(len(s), maxIdentifier); err != nil {
+	if err := checkLength(len(s), maxIdentifierBytes); err != nil {
 		return err
 	}
 	if strings.ContainsFunc(s, unprintable) {
@@ -29,7 +29,7 @@ func Identifier(s string) error {
 
 // Label validates a zone or revision name: up to 128 printable ASCII characters, without spaces.
 func Label(s string) error {
-	if err := checkLength(len(s), maxLabel); err != nil {
+	if err := checkLength(len(s), maxLabelBytes); err != nil {
 		return err
 	}
 	if strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' }) {

@@ -16,10 +16,10 @@ import (
 
 const relistDelay = 100 * time.Millisecond
 
-// Index holds the documents that one consumer needs, in the form in which it needs them. Its
-// methods are never called concurrently. Load and Apply must not call the Cache.
+// Index is an in-memory copy of selected store documents, which a Cache keeps current. Its methods
+// are never called concurrently. Load and Apply must not call the Cache.
 type Index interface {
-	// Load replaces the contents with a complete listing. Commits may have been missed before it.
+	// Load replaces the index's contents with all documents as of the commit numbered sequence.
 	Load(documents []store.Document, sequence uint64)
 	// Apply adds the next commit.
 	Apply(store.Commit)
@@ -36,24 +36,24 @@ type Cache struct {
 	watcher store.Watcher
 	changed notify.Broadcast
 
-	mu       sync.Mutex // held while the indexes change
-	sequence uint64
-	loadedAt uint64            // sequence of the last listing
-	kindAt   map[string]uint64 // sequence of the last commit to each kind
+	mu             sync.Mutex // held while the indexes change
+	sequence       uint64
+	loadSequence   uint64            // commit sequence number of the last full load
+	sequenceByKind map[string]uint64 // sequence number of the last commit, by document kind
 }
 
-// Open loads all of the store's documents into indexes. The caller must then call Notify, which runs
-// their Updated callbacks for the first time, and Run, which keeps them current.
+// Open loads all of the store's documents into indexes. The caller must then call NotifyIndexes once,
+// and Run to keep them current.
 func Open(ctx context.Context, s store.Store, log *slog.Logger, indexes ...Index) (*Cache, error) {
 	c := &Cache{store: s, log: log, indexes: indexes}
-	if err := c.list(ctx); err != nil {
+	if err := c.listAndWatch(ctx); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// Notify signals every index that all indexes are up to date, by calling its Updated method.
-func (c *Cache) Notify() {
+// NotifyIndexes calls the Updated method of every index.
+func (c *Cache) NotifyIndexes() {
 	for _, index := range c.indexes {
 		index.Updated()
 	}
@@ -65,12 +65,12 @@ func (c *Cache) Run(ctx context.Context) error {
 	for {
 		err := c.applyWatchedCommits(ctx)
 		if ctx.Err() == nil {
-			c.log.Warn("store watch failed; listing again", "error", err)
+			c.log.Warn("lost the watch on the state store; reloading the cache", "error", err)
 		}
 		if err := c.reloadWithRetry(ctx); err != nil {
 			return err
 		}
-		c.Notify()
+		c.NotifyIndexes()
 	}
 }
 
@@ -82,14 +82,14 @@ func (c *Cache) applyWatchedCommits(ctx context.Context) error {
 			return err
 		}
 		c.apply(commit)
-		c.Notify()
+		c.NotifyIndexes()
 	}
 	return ctx.Err()
 }
 
 func (c *Cache) reloadWithRetry(ctx context.Context) error {
 	for ; ctx.Err() == nil; retry.Sleep(ctx, relistDelay) {
-		err := c.list(ctx)
+		err := c.listAndWatch(ctx)
 		if err == nil || errors.Is(err, store.ErrFuture) || errors.Is(err, store.ErrClosed) {
 			return err
 		}
@@ -97,8 +97,8 @@ func (c *Cache) reloadWithRetry(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// list loads all documents into the indexes and opens a watch from that snapshot.
-func (c *Cache) list(ctx context.Context) error {
+// listAndWatch loads all documents into the indexes and opens a watch from that snapshot.
+func (c *Cache) listAndWatch(ctx context.Context) error {
 	for {
 		documents, sequence, err := c.store.List(ctx, store.Query{})
 		if err != nil {
@@ -120,7 +120,7 @@ func (c *Cache) load(documents []store.Document, sequence uint64) {
 	for _, index := range c.indexes {
 		index.Load(documents, sequence)
 	}
-	c.sequence, c.loadedAt, c.kindAt = sequence, sequence, map[string]uint64{}
+	c.sequence, c.loadSequence, c.sequenceByKind = sequence, sequence, map[string]uint64{}
 	c.changed.Notify()
 }
 
@@ -134,7 +134,7 @@ func (c *Cache) apply(commit store.Commit) {
 		index.Apply(commit)
 	}
 	for _, change := range commit.Changes {
-		c.kindAt[change.Kind] = commit.Sequence
+		c.sequenceByKind[change.Kind] = commit.Sequence
 	}
 	c.sequence = commit.Sequence
 	c.changed.Notify()
@@ -157,13 +157,13 @@ func (c *Cache) Wait(ctx context.Context, sequence uint64) error {
 	}
 }
 
-// LastChange returns the number of the last commit that may have changed a document of these kinds.
+// LastChange returns the sequence of the last commit that may have changed these document kinds.
 func (c *Cache) LastChange(kinds ...string) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at := c.loadedAt
+	at := c.loadSequence
 	for _, kind := range kinds {
-		at = max(at, c.kindAt[kind])
+		at = max(at, c.sequenceByKind[kind])
 	}
 	return at
 }

@@ -37,7 +37,7 @@ func TestCache_LastChangeIgnoresOtherKinds(t *testing.T) {
 type recorder []string
 
 func (r *recorder) Load(d []store.Document, _ uint64) { *r = append(*r, fmt.Sprint("load ", len(d))) }
-func (r *recorder) Apply(c store.Commit)              { *r = append(*r, "apply "+c.ApplyID) }
+func (r *recorder) Apply(c store.Commit)              { *r = append(*r, "apply "+c.TransactionID) }
 func (r *recorder) Updated()                          { *r = append(*r, "updated") }
 
 func TestCache_ListsAgainAfterWatchFailure(t *testing.T) {
@@ -45,7 +45,7 @@ func TestCache_ListsAgainAfterWatchFailure(t *testing.T) {
 		s := memory.Open(memory.Options{})
 		write := func(name string) uint64 {
 			w := store.Write{Key: store.Key{Kind: "thing", Name: name}, Body: []byte("1")}
-			res, err := s.Apply(t.Context(), store.Apply{ID: name, Writes: []store.Write{w}})
+			res, err := s.Apply(t.Context(), store.Transaction{ID: name, Writes: []store.Write{w}})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -88,31 +88,31 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
-	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeWith(ctx, identity.Gateway, name, "retired", retire))
+	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire))
 }
 
-// checkKnownName returns a NotFound error unless names contains name. role labels name in the error.
-func checkKnownName(role, name string, names []string) error {
-	if slices.Contains(names, name) {
+// checkKnownName returns an error such as `host "a" not found` unless knownNames contains name.
+func checkKnownName(role, name string, knownNames []string) error {
+	if slices.Contains(knownNames, name) {
 		return nil
 	}
 	hint := "no " + role + " has joined the cluster"
-	if len(names) > 0 {
-		hint = "known names: " + strings.Join(names, ", ")
+	if len(knownNames) > 0 {
+		hint = "known names: " + strings.Join(knownNames, ", ")
 	}
 	return errcode.New(errcode.NotFound, hint, "%s %q not found", role, name)
 }
 
 func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
-	g := a.store.Guarantee()
+	g := a.store.Durability()
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
 		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
 		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }
 
-// gatewayURL returns a gateway's URL for use where NAME.localhost does not resolve, or "" if no
-// gateway is known.
+// gatewayURL returns the URL of any one gateway, or "" if none is known. Users need it on machines
+// where SERVICE.localhost does not resolve.
 func (a *adminAPI) gatewayURL() string {
 	for _, g := range a.gateways.States() {
 		if g.PublicAddress != "" {
@@ -160,7 +160,7 @@ func (a *adminAPI) RetireHost(ctx context.Context, req *connect.Request[fairlead
 		return nil, err
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireHost(ctx, name, w...) }
-	return respond(&fairleadv1.RetireHostResponse{}, a.enrollment.RevokeWith(ctx, identity.Host, name, "retired", retire))
+	return respond(&fairleadv1.RetireHostResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Host, name, "retired", retire))
 }
 
 // DrainHost starts moving a host's instances elsewhere and returns the drain status.
@@ -220,20 +220,20 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 
 // placementWarnings warns of revisions in use whose instances are spread over too few hosts or zones.
 // catalogs, keyed by service name, records which revisions are in use.
-func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) (out []*fairleadv1.Condition) {
+func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, cluster *service.World) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {
-			out = append(out, conditionsProto(r.SpreadWarnings(w))...)
+			out = append(out, conditionsProto(r.SpreadWarnings(cluster))...)
 		}
 	}
 	return out
 }
 
-func hostProto(h fleet.Host, w *service.World) *fairleadv1.HostStatus {
-	s := w.Hosts[h.Name]
+func hostProto(h fleet.Host, cluster *service.World) *fairleadv1.HostStatus {
+	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
-		Detail: conditionProto(w.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
+		Detail: conditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 	}
 	for _, i := range s.Instances {
 		if i.State != fleet.InstanceExited {
@@ -241,7 +241,7 @@ func hostProto(h fleet.Host, w *service.World) *fairleadv1.HostStatus {
 		}
 	}
 	switch {
-	case w.Revoked[h.Name]:
+	case cluster.Revoked[h.Name]:
 		out.State, out.Detail = "revoked", conditionProto(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
 	case s.Left:
 		out.State, out.Detail = "left", nil

@@ -122,7 +122,7 @@ func TestToken_ValidationAndExpiry(t *testing.T) {
 		if err := w.join(w.keystore(), tok, ""); !errors.Is(err, errcode.Unauthenticated) {
 			t.Errorf("join with an expired token = %v, want Unauthenticated", err)
 		}
-		if err := w.api.Enrollment.CollectTokens(w.ctx); err != nil {
+		if err := w.api.Enrollment.DeleteExpiredTokens(w.ctx); err != nil {
 			t.Fatal(err)
 		}
 		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: service.KindToken}); err != nil || len(docs) != 0 {

@@ -49,8 +49,8 @@ type Leader interface {
 	// Alerts returns the alerts that concern the whole cluster.
 	Alerts() []alert.Alert
 	ServiceAlerts(service string) []alert.Alert
-	// RetryAt returns when a saga (a multi-step operation, such as a deploy) will next be retried, or
-	// zero if no retry is scheduled. Retry timers restart when the leader changes.
+	// RetryAt returns when a saga will next be retried, or zero if no retry is scheduled. Retry timers
+	// restart when the leader changes.
 	RetryAt(saga string) time.Time
 	// AssessHosts fills in the host health and load that the controller uses for placement.
 	AssessHosts(*service.World)
@@ -76,18 +76,18 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
-	// Revocations is this server's copy of the revocation list. The default is not persisted.
+	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
 	OnDenied    func(err error)
 	Diagnostics Diagnostics
 	Registry    Registry
-	// AllowLoopback lets workloads register loopback addresses, which operators always may. Set it
-	// only if the API is unreachable from other machines.
+	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
+	// API is unreachable from other machines.
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
-	// GetInfo reports the program's Version and the cluster's Region.
+	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
 	MaxArtifactSize int64
@@ -97,32 +97,30 @@ type Config struct {
 	Log               *slog.Logger // optional
 }
 
-// principal returns the authenticated name to record as the author of a change.
-func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
+func authenticatedName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
 // Discovery reports the health of instances and the state of the probers that check them.
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
-	// CapabilityMismatches compares the health signals that a service declares with those received.
-	CapabilityMismatches(service string) []engine.ProfileMismatch
+	// SignalMismatches compares the health signals that a service declares with those received.
+	SignalMismatches(service string) []engine.SignalMismatch
 	// Probers returns all probers, and the number of instances that no prober checks. observing is
 	// false if the control plane has no health data yet.
-	Probers() (all []scheduler.ProberState, unprobed int, observing bool)
-	// Guards lists the zones where a service's guard is active. A guard is a safety limit that stops
-	// too many unhealthy instances from being taken out of traffic at once.
-	Guards(service string) []engine.GuardState
-	// DecideGuard records whether an operator allows unhealthy instances to be taken out of traffic
-	// beyond the safety limit. It returns the affected entries of Guards.
-	DecideGuard(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
+	Probers() (probers []scheduler.ProberState, unprobed int, observing bool)
+	// FractionGuards lists a service's request groups and zones in which the fraction guard is active.
+	FractionGuards(service string) []engine.FractionGuardStatus
+	// DecideEjections records whether an operator allows the ejections that the fraction guard is
+	// blocking. It returns the status of each affected guard.
+	DecideEjections(ctx context.Context, service string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error)
 }
 
-// Views reports on views (each service's versioned endpoint list) and on their subscribers.
+// Views reports on the published views and on the clients that subscribe to them.
 type Views interface {
-	// Published returns the version of a service's latest view, or zero if there is none.
-	Published(service string) view.Version
-	// Newest returns a service's latest view and its age, or nil if there is none.
-	Newest(service string) (v *view.Service, age time.Duration)
+	// PublishedVersion returns the version of a service's latest view, or zero if there is none.
+	PublishedVersion(service string) view.Version
+	// NewestView returns a service's latest view and its age, or nil if there is none.
+	NewestView(service string) (v *view.Service, age time.Duration)
 	ServiceSubscribers(service string) []routing.Subscription
 	Subscribers() []routing.Subscriber
 	// StaleCallers returns the clients that may still route to any of the instances.
@@ -132,22 +130,22 @@ type Views interface {
 	// DeniedCount returns the number of clients that the service's policy denies but that may still use
 	// a cached view.
 	DeniedCount(service string) int
-	// Propagation returns a service's acknowledgement latencies, or false if this replica has published
-	// no view of it.
+	// Propagation reports how quickly clients acknowledge a service's views. It returns false if this
+	// replica has published none.
 	Propagation(service string) (slo.Report, bool)
 	// ShedDelay returns how long non-urgent updates are being delayed because of overload, and the
 	// reason. The delay is zero when there is no overload.
-	ShedDelay() (window time.Duration, reason string)
+	ShedDelay() (delay time.Duration, reason string)
 }
 
-// Diagnostics checks that discovery knows the same instances as their sources (hosts,
-// self-registration and static lists), and tests proposed health-check settings.
+// Diagnostics provides read-only troubleshooting of service discovery.
 type Diagnostics interface {
-	// DiffSources lists the mismatches. observing is false if discovery has no data yet.
-	DiffSources() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
-	// ReplayContract shows how the proposed health-check settings c would have judged a service's
-	// recorded health data. since is how much recent history to replay, such as 6 hours.
-	ReplayContract(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error)
+	// DiffSources compares the instances that each source reports with those that discovery has
+	// registered. observing is false if discovery has no data yet.
+	DiffSources() (sources []inventory.ScopeStatus, differences []inventory.Difference, observing bool)
+	// ReplayContract evaluates a proposed health contract against a service's recorded evidence.
+	// lookback is how much recent history to replay, such as 6 hours.
+	ReplayContract(ctx context.Context, service string, c eligibility.Contract, lookback time.Duration) (engine.ReplayResult, error)
 }
 
 // API holds one handler per RPC service, and the components that the daemon also calls directly.
@@ -173,11 +171,11 @@ func New(c Config) *API {
 	a := &API{log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
-		MayPick: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
+		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
 	}
 	a.Artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,
-		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotal: c.MaxArtifactsTotal,
+		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotalSize: c.MaxArtifactsTotal,
 	}
 	a.Enrollment = &enrollment.Service{
 		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: a.log,

@@ -29,11 +29,11 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		UpdatedBy:         d.By,
 		UpdatedAt:         timestampProto(d.At),
 		Paused:            d.Paused,
-		Traffic:           convertAll(d.Traffic, targetProto),
+		Traffic:           convertAll(d.Traffic, trafficTargetProto),
 	}
 }
 
-func targetProto(t service.Target) *fairleadv1.TrafficTarget {
+func trafficTargetProto(t service.Target) *fairleadv1.TrafficTarget {
 	return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag}
 }
 
@@ -44,8 +44,8 @@ func timestampProto(t time.Time) *timestamppb.Timestamp {
 	return timestamppb.New(t)
 }
 
-// fromMessage copies the populated fields of m to record, a Go struct with the same JSON form.
-func fromMessage(m proto.Message, record any) error {
+// protoToStruct copies the populated fields of m to record, a Go struct with the same JSON form.
+func protoToStruct(m proto.Message, record any) error {
 	text, err := protojson.Marshal(m)
 	if err != nil {
 		return err
@@ -53,8 +53,8 @@ func fromMessage(m proto.Message, record any) error {
 	return json.Unmarshal(text, record)
 }
 
-// toMessage fills the protobuf message m from a Go struct that has the same JSON form.
-func toMessage(record any, m proto.Message) error {
+// structToProto fills the protobuf message m from a Go struct that has the same JSON form.
+func structToProto(record any, m proto.Message) error {
 	text, err := json.Marshal(record)
 	if err != nil {
 		return err
@@ -70,15 +70,15 @@ func respond[T any](m *T, err error) (*connect.Response[T], error) {
 	return connect.NewResponse(m), nil
 }
 
-// viewSubscribers returns the version of a service's latest endpoint list, and its subscribers.
-func viewSubscribers(views Views, name string) (published string, out []*fairleadv1.ViewSubscriber) {
-	for _, h := range views.ServiceSubscribers(name) {
+// viewSubscribers returns the version of a service's latest view, and the view's subscribers.
+func viewSubscribers(views Views, serviceName string) (version string, out []*fairleadv1.ViewSubscriber) {
+	for _, h := range views.ServiceSubscribers(serviceName) {
 		out = append(out, &fairleadv1.ViewSubscriber{
 			Subscriber: h.Role + "/" + h.Name, Version: h.Version.String(), Current: h.Current, Connected: h.Connected, NackReason: h.NackReason,
 			DeniedFor: wire.DurationProto(h.DeniedFor),
 		})
 	}
-	return views.Published(name).String(), out
+	return views.PublishedVersion(serviceName).String(), out
 }
 
 // pendingStops lists a service's instances that cannot stop until clients confirm their removal.

@@ -77,7 +77,7 @@ func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
 			route := func(revision string) routetable.Route {
 				return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 			}
-			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: route("hello-00001")}}})
+			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: route("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: route("hello-00001")}}})
 		}},
 		"number would be reused": {reason: "would be reused", edit: func(_ *fixture, c *service.Catalog, _ *service.Revision) { c.LastRevision = 0 }},
 	} {
@@ -102,7 +102,7 @@ func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
 func TestDeleteRevision_KeepsFailedDesiredRevision(t *testing.T) {
 	w := newFixture(t, sqliteStore(t))
 	w.seedTwoRevisions()
-	template := servicepb.Template(w.desiredState().GetTemplate())
+	template := servicepb.TemplateFromProto(w.desiredState().GetTemplate())
 	w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", LastRevision: 3, Latest: "hello-00001"})
 	w.put(service.KindRevision, "hello-00002", service.Revision{Name: "hello-00002", Service: "hello", Number: 2, State: service.RevisionFailed, Digest: template.Digest(w.st.Incarnation())})
 	wantError(t, w.deleteRevision("hello-00002"), errcode.Conflict, "would be deployed again")

@@ -116,9 +116,9 @@ func TestDeploy_HostNameConflictNamesOwner(t *testing.T) {
 
 func TestDeploy_ReusesHostNameOfDeletedService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		w.put(service.KindHostName, "shop.example.com", service.HostClaim{Service: "gone"})
+		w.put(service.KindHostName, "shop.example.com", service.HostNameClaim{Service: "gone"})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		claim, _, found, err := records.Get[service.HostClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
+		claim, _, found, err := records.Get[service.HostNameClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
 		if err != nil || !found || claim.Service != "hello" {
 			t.Errorf("claim %v, %v, %v", claim, found, err)
 		}

@@ -57,26 +57,26 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 	for _, s := range all {
 		out.Instances = append(out.Instances, instanceHealthProto(s, w))
 	}
-	out.Guards = convertAll(a.discovery.Guards(name), guardProto)
+	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
 	return connect.NewResponse(out), nil
 }
 
-func instanceHealthProto(s engine.InstanceStatus, w *service.World) *fairleadv1.InstanceHealth {
+func instanceHealthProto(s engine.InstanceStatus, cluster *service.World) *fairleadv1.InstanceHealth {
 	return &fairleadv1.InstanceHealth{
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
-		HostUnreachable: s.Host != "" && w.HostUnreachable(s.Host),
+		HostUnreachable: s.Host != "" && cluster.HostUnreachable(s.Host),
 	}
 }
 
-// confidenceProto describes how complete and recent an instance's health signals are. It returns nil
-// if the instance's health was decided by a rule that does not use those signals.
+// confidenceProto describes how complete and recent an instance's evidence is. It returns nil if the
+// instance's verdict does not depend on evidence.
 func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
 	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
 		return nil
 	}
-	c := &fairleadv1.Confidence{FreshClasses: s.Confidence.Fresh.Signals(), Declared: int32(len(s.Declared.Signals()))}
+	c := &fairleadv1.Confidence{FreshClasses: s.Confidence.Fresh.SignalNames(), Declared: int32(len(s.EnabledSignals.SignalNames()))}
 	if s.Confidence.Age >= 0 {
 		c.Age = durationpb.New(time.Duration(s.Confidence.Age) * time.Second)
 	}
@@ -103,12 +103,12 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	}
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
-		Service: name, Instance: instanceHealthProto(s, w), Explanation: s.Explanation.Reason, Evidence: slices.Concat(s.Explanation.Signals, s.SelfReports, s.Findings), Next: s.Explanation.Next,
-		RequestStats: requestStatsProto(s.Stats), EvidenceSummary: evidenceProto(s.Explanation.Summary),
+		Service: name, Instance: instanceHealthProto(s, w), Explanation: s.Explanation.Reason, Evidence: slices.Concat(s.Explanation.Signals, s.SelfReports, s.SignalWarnings), Next: s.Explanation.Next,
+		RequestStats: requestStatsProto(s.RequestStats), EvidenceSummary: evidenceSummaryProto(s.Explanation.Summary),
 		EjectionBlocker: string(s.Explanation.Blocker),
 	}
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
-	out.Guards = convertAll(a.discovery.Guards(name), guardProto)
+	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
 	return connect.NewResponse(out), nil
 }
 
@@ -117,7 +117,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
 	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
 	other := func(r history.Record) bool { return instance != "" && r.Instance != instance }
-	all, incomplete, err := a.transitions(ctx, name, func(all []history.Record) bool {
+	all, incomplete, err := a.loadTransitions(ctx, name, func(all []history.Record) bool {
 		return len(slices.DeleteFunc(slices.Clone(all), other)) < limit
 	})
 	if err != nil {
@@ -154,26 +154,24 @@ func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 	return m
 }
 
-// DecideGuard records whether an operator allows unhealthy instances to be taken out of traffic when
-// too many of them have failed at once.
+// DecideGuard records whether an operator allows the ejections that the fraction guard is blocking.
 func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
 	m := req.Msg
 	if err := a.health.checkServiceExists(ctx, m.GetService()); err != nil {
 		return nil, err
 	}
-	d := engine.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: principal(ctx)}
+	d := engine.EjectionDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: authenticatedName(ctx)}
 	if m.GetAccept() {
 		d.Decision = assemble.Accepted
 	}
-	all, err := a.discovery.DecideGuard(ctx, m.GetService(), d)
-	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, guardProto)}, err)
+	all, err := a.discovery.DecideEjections(ctx, m.GetService(), d)
+	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err)
 }
 
-// guardProto converts the state of a zone's safety limit on removing instances to its API form.
-func guardProto(g engine.GuardState) *fairleadv1.GuardState {
+func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.GuardState {
 	return &fairleadv1.GuardState{
-		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
-		Decision: string(g.Decision), DecidedBy: g.By, Since: timestampProto(g.Since),
+		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.NumServing),
+		Decision: string(g.Decision), DecidedBy: g.DecidedBy, Since: timestampProto(g.Since),
 	}
 }
 
@@ -184,7 +182,7 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 	for _, p := range all {
 		m := &fairleadv1.ProberStatus{
 			Name: p.Name, Zone: p.Zone, Connected: p.Connected, LastSeenAge: durationpb.New(p.SinceLastSeen), Targets: int32(p.Targets), CrossZoneTargets: int32(p.CrossZone),
-			Assignment: p.Assignment, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestampProto(p.SuspectSince), SuspectReason: p.SuspectReason,
+			Assignment: p.AssignmentVersion, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestampProto(p.SuspectSince), SuspectReason: p.SuspectReason,
 		}
 		if !p.LastProbe.IsZero() {
 			m.LastProbeAge = durationpb.New(max(time.Since(p.LastProbe), 0))
@@ -194,18 +192,17 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
-// flapLookback is the minimum history searched for instances whose health changed too often.
+// flapLookback is how far back ListFlaps searches the archive for quarantined instances.
 const flapLookback = 24 * time.Hour
 
-// DiffRuntime reports mismatches between the instances that service discovery knows and those that
-// hosts, self-registration and static lists report.
+// DiffRuntime compares the instances that each source reports with those that discovery knows.
 func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
 	sources, differences, observing := a.diagnostics.DiffSources()
 	out.Observing = observing
 	for _, s := range sources {
 		m := &fairleadv1.RuntimeSource{
-			Source: string(s.Source), Name: s.Name, Listed: int32(s.Listed), Registered: int32(s.Registered), Reachable: s.Current(),
+			Source: string(s.Source), Name: s.Scope, Listed: int32(s.Listed), Registered: int32(s.Registered), Reachable: s.IsFresh(),
 		}
 		if s.Reported {
 			m.Lag = durationpb.New(s.Lag)
@@ -214,17 +211,17 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.
 	}
 	for _, d := range differences {
 		out.Differences = append(out.Differences, &fairleadv1.RuntimeDifference{
-			Source: string(d.Source), Name: d.Name, Service: d.Service, Instance: d.Instance, Kind: d.Kind, SourceValue: d.SourceValue, RegistryValue: d.RegistryValue,
+			Source: string(d.Source), Name: d.Scope, Service: d.Service, Instance: d.Instance, Kind: d.Kind, SourceValue: d.SourceValue, RegistryValue: d.RegistryValue,
 		})
 	}
 	return connect.NewResponse(out), nil
 }
 
-// ListFlaps lists a service's instances that were kept out of traffic for changing health too often.
+// ListFlaps lists a service's instances that were quarantined for changing health too often.
 func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
 	name := req.Msg.GetService()
 	cutoff := time.Now().Add(-flapLookback)
-	all, _, err := a.transitions(ctx, name, func(all []history.Record) bool {
+	all, _, err := a.loadTransitions(ctx, name, func(all []history.Record) bool {
 		return len(all) == 0 || slices.MinFunc(all, func(x, y history.Record) int { return x.At.Compare(y.At) }).At.After(cutoff)
 	})
 	if err != nil {
@@ -237,7 +234,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 		out.Changes += int32(s.Flaps)
 		until[s.ID] = s.QuarantinedUntil
 	}
-	for _, q := range history.Quarantines(all) {
+	for _, q := range history.FindQuarantines(all) {
 		m := &fairleadv1.Quarantine{
 			Instance: q.Instance, At: timestampProto(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
@@ -248,35 +245,34 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 	return connect.NewResponse(out), nil
 }
 
-// transitions returns the health changes of a service's instances, in order. It reads the store, then
-// adds archived records for as long as needMore returns true. If the archive cannot be read,
-// incomplete gives the reason. An unknown service is an error.
-func (a *discoveryAPI) transitions(ctx context.Context, name string, needMore func([]history.Record) bool) (all []history.Record, incomplete string, err error) {
-	all, err = records.List[history.Record](ctx, a.store, history.KindTransition, name+".")
+// loadTransitions returns the verdict changes of a service's instances, oldest first. It adds
+// archived records for as long as needMore returns true. archiveError is set if the archive cannot be
+// read.
+func (a *discoveryAPI) loadTransitions(ctx context.Context, serviceName string, needMore func([]history.Record) bool) (transitions []history.Record, archiveError string, err error) {
+	transitions, err = records.List[history.Record](ctx, a.store, history.KindTransition, serviceName+".")
 	if err != nil {
 		return nil, "", err
 	}
-	all, err = history.NewArchive(a.bucket).Transitions(ctx, name, all, needMore)
+	transitions, err = history.NewArchive(a.bucket).AppendTransitions(ctx, serviceName, transitions, needMore)
 	if err != nil {
-		incomplete = err.Error()
+		archiveError = err.Error()
 	}
-	if len(all) == 0 {
-		if err := a.health.checkServiceExists(ctx, name); err != nil {
+	if len(transitions) == 0 {
+		if err := a.health.checkServiceExists(ctx, serviceName); err != nil {
 			return nil, "", err
 		}
 	}
-	return all, incomplete, nil
+	return transitions, archiveError, nil
 }
 
 func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
-		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
+		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.EvidenceSummary, Quarantined: r.Quarantined, Late: r.StoredLate,
 	}
 }
 
-// evidenceProto converts a summary of an instance's health data to its API form.
-func evidenceProto(s eligibility.Summary) *fairleadv1.EvidenceSummary {
+func evidenceSummaryProto(s eligibility.EvidenceSummary) *fairleadv1.EvidenceSummary {
 	age := func(seconds int64) *durationpb.Duration {
 		if seconds < 0 {
 			return nil

@@ -23,7 +23,7 @@ type Drills interface {
 	// Start suspends the control plane for the given duration.
 	Start(ctx context.Context, duration time.Duration) error
 	// Last returns this replica's latest drill, or nil, with its start time and elapsed time.
-	Last() (last *drill.Drill, at time.Time, elapsed time.Duration)
+	Last() (last *drill.Drill, startedAt time.Time, elapsed time.Duration)
 	// Stop aborts the current outage.
 	Stop() error
 }
@@ -35,7 +35,7 @@ func drillDurationOrDefault(d *durationpb.Duration) time.Duration {
 	return d.AsDuration()
 }
 
-// PrepareDrill checks that a simulated outage can start, and warns of clients that may misroute.
+// PrepareDrill checks that a drill can start, and warns of clients that may misroute during it.
 func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fairleadv1.PrepareDrillRequest]) (*connect.Response[fairleadv1.PrepareDrillResponse], error) {
 	duration := drillDurationOrDefault(req.Msg.GetDuration())
 	participants, warnings, err := a.drills.Prepare(duration)
@@ -52,11 +52,12 @@ func (a *discoveryAPI) StartDrill(ctx context.Context, req *connect.Request[fair
 func (a *discoveryAPI) GetDrill(context.Context, *connect.Request[fairleadv1.GetDrillRequest]) (*connect.Response[fairleadv1.GetDrillResponse], error) {
 	d := a.lastDrill()
 	if d == nil {
-		return nil, errcode.New(errcode.NotFound, "to start one, run `fairlead cluster drill control-plane`", "no drill has run since this replica started")
+		return nil, errcode.New(errcode.NotFound, "to start one, run `fairlead cluster drill control-plane`", "no outage drill has run since this control-plane replica started")
 	}
 	return connect.NewResponse(&fairleadv1.GetDrillResponse{Drill: d}), nil
 }
 
+// StopDrill ends the current simulated control-plane outage early.
 func (a *discoveryAPI) StopDrill(context.Context, *connect.Request[fairleadv1.StopDrillRequest]) (*connect.Response[fairleadv1.StopDrillResponse], error) {
 	return respond(&fairleadv1.StopDrillResponse{}, a.drills.Stop())
 }
@@ -83,19 +84,19 @@ func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
 			x.ReconnectedAfter = durationpb.New(p.ReconnectedAfter)
 		}
 		if p.Report != nil {
-			x.DisconnectedFor, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Report.Disconnected), p.Report.Calls, p.Report.Failed, p.Report.Unroutable
+			x.DisconnectedFor, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Report.DisconnectedFor), p.Report.Calls, p.Report.Failed, p.Report.Unroutable
 		}
 		out.ParticipantDetails = append(out.ParticipantDetails, x)
 	}
-	slices.SortStableFunc(d.Routers, func(x, y drill.Router) int { return cmp.Compare(len(y.Violations), len(x.Violations)) })
+	slices.SortStableFunc(d.Routers, func(x, y drill.RouterResult) int { return cmp.Compare(len(y.Violations), len(x.Violations)) })
 	for _, r := range d.Routers[:min(len(d.Routers), maxDrillEntries)] {
 		out.Routers = append(out.Routers, &fairleadv1.DrillRouter{
-			Role: r.Role, Name: r.Name, Before: int32(r.Before), After: int32(r.After), Services: int32(r.Services), Current: int32(r.Current),
-			Serving: r.Serving.String(), LastSeenAge: durationpb.New(r.LastSeenAge), Violations: conditionsProto(r.Violations),
+			Role: r.Role, Name: r.Name, Before: int32(r.ProcessesBefore), After: int32(r.ProcessesAfter), Services: int32(r.CachedServices), Current: int32(r.UpToDateServices),
+			Serving: r.RouteVersion.String(), LastSeenAge: durationpb.New(r.LastSeenAge), Violations: conditionsProto(r.Violations),
 		})
 	}
 	if d.State == drill.Finished {
-		v := d.Verdict()
+		v := d.Result()
 		out.Verdict = &fairleadv1.DrillVerdict{
 			Passed: v.Passed, Violations: conditionsProto(v.Violations), Notes: conditionsProto(v.Notes), Calls: v.Calls, Failed: v.Failed, Unroutable: v.Unroutable,
 			MaxStaleness: durationpb.New(v.MaxStaleness), RecoveryTime: durationpb.New(v.RecoveryTime),

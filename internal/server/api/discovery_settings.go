@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// GetContract returns a service's health-check settings.
+// GetContract returns a service's health contract.
 func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fairleadv1.GetContractRequest]) (*connect.Response[fairleadv1.GetContractResponse], error) {
 	name := req.Msg.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
@@ -29,12 +29,12 @@ func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fai
 		return nil, err
 	}
 	out := &fairleadv1.HealthContract{}
-	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, toMessage(c, out))
+	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, structToProto(c, out))
 }
 
-// SetContract replaces a service's health-check settings.
+// SetContract replaces a service's health contract.
 func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fairleadv1.SetContractRequest]) (*connect.Response[fairleadv1.SetContractResponse], error) {
-	r, err := a.settingsRequest(ctx, req.Msg.GetService())
+	r, err := a.newChangeRequest(ctx, req.Msg.GetService())
 	if err != nil {
 		return nil, err
 	}
@@ -46,17 +46,16 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 		return nil, err
 	}
 	out := &fairleadv1.HealthContract{}
-	return respond(&fairleadv1.SetContractResponse{Contract: out}, toMessage(c, out))
+	return respond(&fairleadv1.SetContractResponse{Contract: out}, structToProto(c, out))
 }
 
-// contractFromProto returns the default health-check settings, overridden by the fields set in m. If
-// m has a profile (the health signals that the service provides), it replaces the default one whole.
+// contractFromProto returns the default health contract, overridden by the fields set in m.
 func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
-	c := eligibility.Default()
+	c := eligibility.DefaultContract()
 	if m.GetProfile() != nil {
-		c.Profile = eligibility.Profile{}
+		c.Profile = eligibility.Profile{} // replace the default instead of merging with it
 	}
-	err := fromMessage(m, &c)
+	err := protoToStruct(m, &c)
 	return c, err
 }
 
@@ -70,37 +69,37 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared}, toMessage(p, out))
+	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared}, structToProto(p, out))
 }
 
 func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
-	r, err := a.settingsRequest(ctx, req.Msg.GetService())
+	r, err := a.newChangeRequest(ctx, req.Msg.GetService())
 	if err != nil {
 		return nil, err
 	}
 	p := policy.DefaultPolicy()
-	if err := fromMessage(req.Msg.GetPolicy(), &p); err != nil {
+	if err := protoToStruct(req.Msg.GetPolicy(), &p); err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
 	}
 	if err := a.settings.SetPolicy(ctx, r, p, req.Msg.GetForce()); err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, toMessage(p, out))
+	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(p, out))
 }
 
-// settingsRequest prepares a change to the named service's health-check settings or policy. The
-// change commits only if the service has not been modified or deleted in the meantime.
-func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settings.Request, error) {
-	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, name)
+// newChangeRequest prepares a change to a service's health contract or policy. The change commits
+// only if the service has not been modified or deleted in the meantime.
+func (a *discoveryAPI) newChangeRequest(ctx context.Context, serviceName string) (settings.ChangeRequest, error) {
+	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, serviceName)
 	if err == nil && version == 0 {
-		err = a.health.checkServiceExists(ctx, name)
+		err = a.health.checkServiceExists(ctx, serviceName)
 	}
 	if err == nil && desired.Deleted {
-		err = errcode.New(errcode.Invalid, "", "service %s is being deleted", name)
+		err = errcode.New(errcode.Invalid, "", "service %s is being deleted", serviceName)
 	}
-	check := store.Check{Key: store.Key{Kind: service.KindDesired, Name: name}, Version: version}
-	return settings.Request{Service: name, By: principal(ctx), Precondition: check}, err
+	check := store.Check{Key: store.Key{Kind: service.KindDesired, Name: serviceName}, Version: version}
+	return settings.ChangeRequest{Service: serviceName, Author: authenticatedName(ctx), Precondition: check}, err
 }
 
 const (
@@ -108,8 +107,8 @@ const (
 	maxReplayWindow     = 7 * 24 * time.Hour // how long health data is kept
 )
 
-// TestContract shows how proposed health-check settings would have judged a service's recorded health
-// data. It also accepts unsafe settings, because the result shows why they are unsafe.
+// TestContract evaluates a proposed health contract against a service's recorded evidence. A contract
+// that fails validation is still evaluated, so that the operator can see its effect.
 func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fairleadv1.TestContractRequest]) (*connect.Response[fairleadv1.TestContractResponse], error) {
 	name := req.Msg.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
@@ -130,7 +129,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 	if err != nil {
 		return nil, err
 	}
-	out := replayProto(replay)
+	out := contractReplayProto(replay)
 	out.Service = name
 	if err := c.Validate(); err != nil {
 		out.UnsafeReason = err.Error()
@@ -138,22 +137,21 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 	return connect.NewResponse(out), nil
 }
 
-// replayProto converts the result of testing health-check settings on past data to its API form.
-func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
+func contractReplayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
-		HasRegressions: t.HasRegressions(), From: timestampProto(t.From), To: timestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
-		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: convertAll(t.Removals, removalProto), AvoidedRemovals: convertAll(t.AvoidedRemovals, removalProto),
+		HasRegressions: t.HasRegressions(), From: timestampProto(t.From), To: timestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.MissingSeconds),
+		Inconclusive: t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: convertAll(t.Ejections, replayedEjectionProto), AvoidedRemovals: convertAll(t.AvoidedEjections, replayedEjectionProto),
 	}
-	for _, x := range t.Trips {
+	for _, x := range t.GuardActivations {
 		out.Trips = append(out.Trips, &fairleadv1.ReplayedGuardTrip{
-			At: timestampProto(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.AlsoCurrent,
+			At: timestampProto(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.UnderBothContracts,
 		})
 	}
 	return out
 }
 
-func removalProto(r engine.Removal) *fairleadv1.ReplayedRemoval {
-	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent}
+func replayedEjectionProto(r engine.ReplayedEjection) *fairleadv1.ReplayedRemoval {
+	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.UnderBothContracts}
 }
 
 // SetStaticService replaces the endpoints of a service whose addresses are listed by hand. An empty

@@ -21,7 +21,7 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *connect.Request
 	name := req.Msg.GetService()
 	out := &fairleadv1.ListSubscribersResponse{Service: name}
 	h := a.views.Subscriptions(ctx, name, int(req.Msg.GetLimit()))
-	if h.Published.IsZero() && len(h.Rows) == 0 {
+	if h.Published.IsZero() && len(h.Subscribers) == 0 {
 		if err := a.health.checkServiceExists(ctx, name); err != nil {
 			return nil, err
 		}
@@ -32,7 +32,7 @@ func (a *discoveryAPI) ListSubscribers(ctx context.Context, req *connect.Request
 		out.Versions = append(out.Versions, &fairleadv1.AcknowledgedVersion{Version: v.Version.String(), Subscribers: int32(v.Subscribers), Behind: wire.DurationProto(v.Behind)})
 	}
 	tables := a.routeVersions()
-	for _, r := range h.Rows {
+	for _, r := range h.Subscribers {
 		row := subscriberProto(r)
 		if r.Role == string(identity.Gateway) {
 			row.Routes = tables[r.Name]
@@ -79,11 +79,11 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[
 	}
 	for _, p := range r.Objectives {
 		out.Objectives = append(out.Objectives, &fairleadv1.PropagationObjective{
-			Kind: p.Kind.String(), Within: durationpb.New(p.Within), Target: p.Fraction, Due: int64(p.Due), InTime: int64(p.InTime), Missed: p.Missed(),
+			Kind: p.Kind.String(), Within: durationpb.New(p.Within), Target: p.Fraction, Due: int64(p.Total), InTime: int64(p.InTime), Missed: p.Missed(),
 		})
 	}
 	h := a.views.Subscriptions(ctx, name, maxListedClients)
-	out.Behind = convertAll(slices.DeleteFunc(h.Rows, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
+	out.Behind = convertAll(slices.DeleteFunc(h.Subscribers, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
 	window, reason := a.views.ShedDelay()
 	out.ShedDelay, out.ShedReason = wire.DurationProto(window), reason
 	return connect.NewResponse(out), nil
@@ -105,14 +105,14 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 		return nil, err
 	}
 	h := a.views.Subscriptions(ctx, name, int(req.Msg.GetLimit()))
-	if s.Empty() && h.Published.IsZero() && len(h.Rows) == 0 && a.state.OrphanGateway(name) == "" {
+	if s.Empty() && h.Published.IsZero() && len(h.Subscribers) == 0 && a.state.GatewayWithOrphanedRoute(name) == "" {
 		return nil, a.state.NotFound(ctx, name)
 	}
 	out := &fairleadv1.ListRoutersResponse{
 		Service: name, View: h.Published.String(), Callers: int32(h.Callers), Omitted: int32(h.Omitted), UnreachableRelays: h.UnreachableRelays, Stops: pendingStops(a.leader, name),
 	}
 	if s.Routes.Exists() {
-		out.Plan = service.PlanText(s.Routes.Value.Plan)
+		out.Plan = service.RouteText(s.Routes.Value.Current)
 		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
 	out.Routers = convertAll(s.Routers(w, h), routerProto)

@@ -40,7 +40,7 @@ func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
 			return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 		}
 		seq := w.put(service.KindRoutes, "hello", service.Routes{
-			Service: "hello", Plan: plan("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: plan("hello-00001")}},
+			Service: "hello", Current: plan("hello-00002"), Earlier: []service.PublishedRoute{{Sequence: 1, Route: plan("hello-00001")}},
 		})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw", 1)}
 		resp, err := w.api.discovery.ListRouters(w.ctx, connect.NewRequest(&fairleadv1.ListRoutersRequest{Service: "hello"}))

@@ -36,12 +36,12 @@ import (
 type fakeDiscovery struct {
 	observing   bool
 	statuses    []engine.InstanceStatus
-	mismatches  []engine.ProfileMismatch
-	guards      []engine.GuardState
+	mismatches  []engine.SignalMismatch
+	guards      []engine.FractionGuardStatus
 	probers     []scheduler.ProberState
-	sources     []inventory.SourceState
+	sources     []inventory.ScopeStatus
 	differences []inventory.Difference
-	decided     engine.GuardDecision
+	decided     engine.EjectionDecision
 }
 
 func (b *fakeDiscovery) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {
@@ -55,14 +55,14 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 	return b.probers, 4, b.observing
 }
 
-func (b *fakeDiscovery) CapabilityMismatches(string) []engine.ProfileMismatch { return b.mismatches }
-func (b *fakeDiscovery) Guards(string) []engine.GuardState                    { return b.guards }
-func (b *fakeDiscovery) DecideGuard(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
+func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
+func (b *fakeDiscovery) FractionGuards(string) []engine.FractionGuardStatus { return b.guards }
+func (b *fakeDiscovery) DecideEjections(_ context.Context, _ string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {
 	b.decided = d
 	return b.guards, nil
 }
 
-func (b *fakeDiscovery) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
+func (b *fakeDiscovery) DiffSources() ([]inventory.ScopeStatus, []inventory.Difference, bool) {
 	return b.sources, b.differences, b.observing
 }
 
@@ -93,8 +93,8 @@ func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
 		b := &fakeDiscovery{
 			observing: true,
 			statuses:  []engine.InstanceStatus{newInstanceStatus("i2", view.Ineligible, eligibility.FailingRequests, 0), newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)},
-			guards: []engine.GuardState{{
-				TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, Served: 3}, Mode: assemble.HoldForOperator, Since: time.Unix(9, 0),
+			guards: []engine.FractionGuardStatus{{
+				ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, NumServing: 3}, Mode: assemble.HoldForOperator, Since: time.Unix(9, 0),
 			}},
 		}
 		w.useDiscovery(b)
@@ -123,7 +123,7 @@ func TestListInstances_ReturnsConfidence(t *testing.T) {
 		var all []engine.InstanceStatus
 		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Exited} {
 			s := newInstanceStatus(fmt.Sprint("i", i), view.Eligible, rule, 0)
-			s.Declared = eligibility.Profile{Probe: true, Self: true, Outcomes: true}
+			s.EnabledSignals = eligibility.Profile{Probe: true, Self: true, Outcomes: true}
 			s.Confidence = eligibility.Confidence{Fresh: eligibility.Profile{Probe: true, Self: true}, Age: 4}
 			if rule == eligibility.Starting {
 				s.Confidence = eligibility.Confidence{Age: -1}
@@ -151,8 +151,8 @@ func TestListInstances_ReturnsConfidence(t *testing.T) {
 func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
-		s.Findings = []string{"the profile names probes"}
-		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}, mismatches: []engine.ProfileMismatch{{Class: "probes", Text: "the profile names probes"}}})
+		s.SignalWarnings = []string{"the profile names probes"}
+		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}, mismatches: []engine.SignalMismatch{{Signal: "probes", Text: "the profile names probes"}}})
 		w.wantExplanation("hello", "actions: CapabilityMismatch")
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
@@ -192,7 +192,7 @@ func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
 
 func TestDecideGuard_RecordsOperator(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		b := &fakeDiscovery{observing: true, guards: []engine.GuardState{{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
+		b := &fakeDiscovery{observing: true, guards: []engine.FractionGuardStatus{{ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, DecidedBy: "ann"}}}
 		client := w.useDiscovery(b)
 		for accept, want := range map[bool]assemble.Decision{true: assemble.Accepted, false: assemble.Declined} {
 			r, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept}))
@@ -217,7 +217,7 @@ func TestDecideGuard_RecordsOperator(t *testing.T) {
 func TestListProbers_ReturnsStatus(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true, probers: []scheduler.ProberState{
-			{Name: "p1", Zone: "a", Connected: true, Targets: 12, CrossZone: 2, Assignment: 5, LastProbe: time.Now().Add(-time.Minute), SuspectSince: time.Unix(8, 0), SuspectReason: "10 of 12 fail"},
+			{Name: "p1", Zone: "a", Connected: true, Targets: 12, CrossZone: 2, AssignmentVersion: 5, LastProbe: time.Now().Add(-time.Minute), SuspectSince: time.Unix(8, 0), SuspectReason: "10 of 12 fail"},
 			{Name: "p2", Zone: "b", SinceLastSeen: time.Hour, Unreachable: true},
 		}}
 		w.useDiscovery(b)
@@ -242,10 +242,10 @@ func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{
 			observing: true,
-			sources: []inventory.SourceState{
-				{Source: registry.Host, Name: "h1", Listed: 3, Registered: 4, Reported: true, Lag: 2 * time.Second}, {Source: registry.Host, Name: "h2", Registered: 1},
+			sources: []inventory.ScopeStatus{
+				{Source: registry.Host, Scope: "h1", Listed: 3, Registered: 4, Reported: true, Lag: 2 * time.Second}, {Source: registry.Host, Scope: "h2", Registered: 1},
 			},
-			differences: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
+			differences: []inventory.Difference{{Source: registry.Host, Scope: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
 		}
 		client := w.useDiscovery(b)
 		r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
@@ -325,8 +325,8 @@ func TestListFlaps_ReportsQuarantines(t *testing.T) {
 func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
-		s.Stats = outcome.Stats{Requests: 105, Errors: 5}
-		s.Stats.BusyMicros, s.Stats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
+		s.RequestStats = outcome.Stats{Requests: 105, Errors: 5}
+		s.RequestStats.BusyMicros, s.RequestStats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
 		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil {
@@ -344,7 +344,7 @@ func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Explanation.Blocker = eligibility.PeersFailToo
-		s.Explanation.Summary = eligibility.Summary{
+		s.Explanation.Summary = eligibility.EvidenceSummary{
 			ProbeAge: 2, SelfAge: -1, ProbeFailures: 100, Errors: 400, PeerErrors: 250,
 			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
 		}

@@ -158,7 +158,7 @@ func (w *fixture) DrainHost(ctx context.Context, name string, drain bool) error 
 	if err != nil {
 		return err
 	}
-	_, err = w.st.Apply(ctx, store.Apply{ID: fmt.Sprint("drain ", drain, doc.Version), Writes: []store.Write{{Key: doc.Key, Expect: doc.Version, Body: body}}})
+	_, err = w.st.Apply(ctx, store.Transaction{ID: fmt.Sprint("drain ", drain, doc.Version), Writes: []store.Write{{Key: doc.Key, Expect: doc.Version, Body: body}}})
 	return err
 }
 
@@ -174,7 +174,7 @@ func (w *fixture) put(kind, name string, value any) uint64 {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	res, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
+	res, err := w.st.Apply(w.ctx, store.Transaction{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func (w *fixture) put(kind, name string, value any) uint64 {
 
 func (w *fixture) erase(kind, name string) {
 	w.t.Helper()
-	if _, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}}); err != nil {
+	if _, err := w.st.Apply(w.ctx, store.Transaction{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}}); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -314,15 +314,15 @@ func (w *fixture) setSource(name, source string) {
 // notObserving is the discovery engine of a standby.
 type notObserving struct{ *fakeDiscovery }
 
-func (notObserving) DecideGuard(context.Context, string, engine.GuardDecision) ([]engine.GuardState, error) {
+func (notObserving) DecideEjections(context.Context, string, engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {
 	return nil, errcode.New(errcode.Unavailable, "", "not leading")
 }
 
 // noViews has no published views and no subscribers.
 type noViews struct{}
 
-func (noViews) Published(service string) (_ view.Version)                                { return }
-func (noViews) Newest(service string) (_ *view.Service, _ time.Duration)                 { return }
+func (noViews) PublishedVersion(service string) (_ view.Version)                         { return }
+func (noViews) NewestView(service string) (_ *view.Service, _ time.Duration)             { return }
 func (noViews) ServiceSubscribers(service string) (_ []routing.Subscription)             { return }
 func (noViews) Subscribers() (_ []routing.Subscriber)                                    { return }
 func (noViews) StaleCallers(service string, instances []string) (_ routing.StaleCallers) { return }

@@ -21,9 +21,8 @@ type healthReader struct {
 	discovery Discovery
 }
 
-// deployedHealth returns the health of a service that Fairlead runs on its hosts. c records which of
-// its revisions are in use, and w is the live state of the cluster.
-func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
+// deployedHealth returns the health of a service that Fairlead runs on its hosts.
+func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.World) service.Health {
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
@@ -32,7 +31,7 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	for _, s := range all {
 		verdicts[s.ID] = instanceHealth(s)
 	}
-	h := service.DeployedHealth(c, revisions, w, verdicts)
+	h := service.DeployedHealth(c, revisions, cluster, verdicts)
 	h.Restoring = routes.Withheld
 	return h
 }
@@ -50,7 +49,7 @@ func (hr *healthReader) registeredHealth(name string) service.Health {
 }
 
 // snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
-func (hr *healthReader) snapshotHealth(s *service.Snapshot, w *service.World) service.Health {
+func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.World) service.Health {
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
 	}
@@ -58,7 +57,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, w *service.World) se
 	for i, r := range s.Revisions {
 		revisions[i] = r.Value
 	}
-	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
+	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster)
 }
 
 func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
@@ -71,7 +70,7 @@ func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 	return service.InstanceHealthy
 }
 
-// healthAlerts returns alerts for the problems in h. They are computed on demand, not stored.
+// healthAlerts returns an alert if any of the service's instances are on unreachable hosts.
 func healthAlerts(h service.Health) (out alert.List) {
 	if h.Unreachable > 0 {
 		out.Add("InstancesUnsupervised", "Host unreachable: {unreachable} of {total} instances are unsupervised. Run `fairlead hosts`.",
@@ -105,8 +104,8 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	return err
 }
 
-// sortedInstances returns a service's instances, sorted by revision and then by position within the
-// revision. It returns false if there is no health data yet.
+// sortedInstances returns a service's instances by revision and slot, or false if there is no data
+// yet.
 func (hr *healthReader) sortedInstances(serviceName string) ([]engine.InstanceStatus, bool) {
 	all, observing := hr.discovery.InstanceStatuses(serviceName)
 	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {

@@ -73,7 +73,7 @@ func (i identityConnect) IssueService(ctx context.Context, req *connect.Request[
 	return respond(i.api.IssueService(ctx, req.Msg))
 }
 
-// identityGRPC adapts identityAPI to the gRPC server that cluster members use.
+// identityGRPC adapts identityAPI to the gRPC server that hosts, gateways and other components use.
 type identityGRPC struct {
 	fairleadv1.UnimplementedIdentityServiceServer
 	api *identityAPI
@@ -103,7 +103,7 @@ func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Reques
 	return respond(&fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err)
 }
 
-// ListIdentities lists the identities issued to cluster members and clients, and the revoked ones.
+// ListIdentities lists the issued and the revoked identities, sorted by role and name.
 func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[fairleadv1.ListIdentitiesRequest]) (*connect.Response[fairleadv1.ListIdentitiesResponse], error) {
 	issued, revoked, err := i.api.enrollment.List(ctx)
 	if err != nil {
@@ -134,7 +134,7 @@ func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[
 
 // WatchRevocations streams the revocation list to a relay or gateway.
 func (i identityGRPC) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
-	defer i.api.enrollment.TrackEnforced(identity.PeerFromContext(s.Context()), m.GetEnforced())()
+	defer i.api.enrollment.TrackPeerRevocations(identity.PeerFromContext(s.Context()), m.GetEnforced())()
 	for {
 		revoked, changed := i.api.enrollment.Revocations.List()
 		if err := s.Send(&fairleadv1.WatchRevocationsResponse{Revoked: revoked}); err != nil {

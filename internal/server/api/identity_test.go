@@ -18,7 +18,7 @@ import (
 
 func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
-		known := store.Apply{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
+		known := store.Transaction{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
 		if _, err := w.st.Apply(w.ctx, known); err != nil {
 			t.Fatal(err)
 		}

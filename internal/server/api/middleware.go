@@ -85,10 +85,9 @@ func (c strictJSON) Unmarshal(text []byte, message any) error {
 	return protojson.Unmarshal(text, m)
 }
 
-// validatedStream validates every received message.
-type validatedStream struct{ connect.StreamingHandlerConn }
+type validatingStream struct{ connect.StreamingHandlerConn }
 
-func (s validatedStream) Receive(m any) error {
+func (s validatingStream) Receive(m any) error {
 	if err := s.StreamingHandlerConn.Receive(m); err != nil {
 		return err
 	}
@@ -113,7 +112,7 @@ func (f interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 
 func (f interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		if err := next(ctx, validatedStream{conn}); err != nil {
+		if err := next(ctx, validatingStream{conn}); err != nil {
 			return f.toConnectError(conn.Spec().Procedure, err)
 		}
 		return nil

@@ -106,7 +106,7 @@ func TestStatus_ReportsUnreachableGateway(t *testing.T) {
 func TestStatus_ReportsQueuedRequests(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Plan: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
+		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Current: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
 		a, b := w.gatewayAt("gw-a", 1), w.gatewayAt("gw-b", 1)
 		a.Waiting, b.Waiting = map[string]int{"hello": 3, "other": 9}, map[string]int{"hello": 4}
 		w.gateways = []routing.GatewayState{a, b}

@@ -28,9 +28,9 @@ type RegistryAPI struct {
 // Registry manages the leases of self-registered instances. A registrant is the caller's identity.
 type Registry interface {
 	CheckRegistration(lease.Registration) error
-	Register(ctx context.Context, r lease.Registration) (instance string, err error)
-	Renew(registrant, instance string, w fleet.SelfReport) error
-	Deregister(registrant, instance string) error
+	Register(ctx context.Context, r lease.Registration) (instanceID string, err error)
+	Renew(registrant, instanceID string, report fleet.SelfReport) error
+	Deregister(registrant, instanceID string) error
 }
 
 // Register adds an instance in two calls. The first returns a challenge for the instance to serve at

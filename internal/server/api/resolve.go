@@ -24,7 +24,7 @@ type ResolveAPI struct {
 func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
 	caller := identity.PeerFromContext(ctx).ID
-	v, age := a.views.Newest(name)
+	v, age := a.views.NewestView(name)
 	if v == nil {
 		return nil, a.noViewError(ctx, name)
 	}

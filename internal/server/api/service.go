@@ -81,7 +81,7 @@ func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairle
 	out := &fairleadv1.ListServicesResponse{}
 	for name, s := range deployed {
 		out.Services = append(out.Services, &fairleadv1.ServiceSummary{
-			Service: name, Source: ownership.Host, Url: a.url(naming.LocalHost(name)),
+			Service: name, Source: ownership.Host, Url: a.publicURL(naming.LocalHost(name)),
 			Generation: s.Desired.Generation, ObservedGeneration: s.Catalog.ObservedGeneration,
 			Rollout: rollout.State(s.Desired, s.Catalog, s.Sagas), Revision: s.Catalog.Latest,
 			Health: healthProto(a.health.deployedHealth(s.Catalog, s.Routes, s.Revisions, w)),
@@ -131,9 +131,9 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 	return connect.NewResponse(out), nil
 }
 
-// url returns the URL at which clients reach the given DNS name through a gateway. It takes the port
-// from a gateway, preferably a connected one, and omits the port if no gateway is known.
-func (a *serviceAPI) url(host string) string {
+// publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
+// gateway, preferably a connected one. It is omitted if no gateway is known.
+func (a *serviceAPI) publicURL(hostName string) string {
 	address := ""
 	for _, g := range a.gateways.States() {
 		if g.PublicAddress != "" && (address == "" || g.Connected) {
@@ -143,7 +143,7 @@ func (a *serviceAPI) url(host string) string {
 			}
 		}
 	}
-	return naming.URL(host, portOf(address))
+	return naming.URL(hostName, portOf(address))
 }
 
 func portOf(address string) uint16 {
@@ -168,7 +168,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 		Service: m.GetService(), Revision: m.GetRevision(), Instance: m.GetInstance(),
 		Tail: cmp.Or(int(m.GetTailLines()), 100), Follow: m.GetFollow(),
 	}
-	if err := a.state.SelectLogs(ctx, d, &q); err != nil {
+	if err := a.state.PrepareLogQuery(ctx, d, &q); err != nil {
 		return err
 	}
 	// Flush the headers, so that the client knows that the stream is open.

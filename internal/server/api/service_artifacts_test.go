@@ -119,7 +119,7 @@ func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
 		if !w.hasArtifact(digests[2]) { // HasArtifact restarts the grace period
 			t.Fatal("the artifact is missing")
 		}
-		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.CollectResult{Deleted: 1, Freed: 10, Stored: 30}) || err != nil {
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.CollectResult{Deleted: 1, FreedBytes: 10, RemainingBytes: 30}) || err != nil {
 			t.Errorf("%+v, %v", c, err)
 		}
 		for i, want := range []bool{true, true, true, false} {
@@ -156,7 +156,7 @@ func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
 		}
 		// A revision references the oldest artifact, so the size limit does not apply to it.
 		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
-		w.api.Artifacts.MaxTotal = 25
+		w.api.Artifacts.MaxTotalSize = 25
 		collect := func(after time.Duration, want artifact.CollectResult) {
 			t.Helper()
 			now := time.Now().Add(after)
@@ -165,15 +165,15 @@ func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
 				t.Errorf("%+v, %v; want %+v", c, err, want)
 			}
 		}
-		collect(10*time.Second, artifact.CollectResult{Stored: 50}) // a deploy may be about to use them
-		collect(2*time.Minute, artifact.CollectResult{Deleted: 3, Freed: 30, Early: 3, Stored: 20})
+		collect(10*time.Second, artifact.CollectResult{RemainingBytes: 50}) // a deploy may be about to use them
+		collect(2*time.Minute, artifact.CollectResult{Deleted: 3, FreedBytes: 30, DeletedEarly: 3, RemainingBytes: 20})
 		for i, want := range []bool{true, false, false, false, true} {
 			if got := w.hasArtifact(digests[i]); got != want {
 				t.Errorf("artifact %d: present = %v", i, got)
 			}
 		}
-		w.api.Artifacts.MaxTotal = 5
-		collect(5*time.Minute, artifact.CollectResult{Deleted: 1, Freed: 10, Early: 1, Stored: 10})
-		collect(8*time.Minute, artifact.CollectResult{Stored: 10})
+		w.api.Artifacts.MaxTotalSize = 5
+		collect(5*time.Minute, artifact.CollectResult{Deleted: 1, FreedBytes: 10, DeletedEarly: 1, RemainingBytes: 10})
+		collect(8*time.Minute, artifact.CollectResult{RemainingBytes: 10})
 	})
 }

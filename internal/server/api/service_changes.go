@@ -23,7 +23,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	m := req.Msg
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
-			Template: servicepb.Template(m.GetTemplate()), Instances: int(m.GetInstances()),
+			Template: servicepb.TemplateFromProto(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
@@ -37,21 +37,20 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	}
 	return respond(&fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, Message: r.Message,
-		Url: a.url(naming.LocalHost(m.GetService())),
+		Url: a.publicURL(naming.LocalHost(m.GetService())),
 	}, err)
 }
 
-// changeRequest returns what every change to a service needs: the service's name, the author, and the
-// version of the desired state that the caller expects to replace, if m gives one.
+// changeRequest returns the service name, author and expected generation for the RPC request m.
 func changeRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
-	r := desired.Request{Service: m.GetService(), Author: service.Author{By: principal(ctx), At: time.Now()}}
+	r := desired.Request{Service: m.GetService(), Author: service.Author{By: authenticatedName(ctx), At: time.Now()}}
 	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
-		r.Expected = m.GetExpectedGeneration()
+		r.ExpectedGeneration = m.GetExpectedGeneration()
 	}
 	return r
 }
 
-// WatchDeployment streams the progress and result of one submitted change to a service.
+// WatchDeployment streams the progress and result of rolling out one generation of a service.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[fairleadv1.WatchDeploymentRequest], stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	m := req.Msg
 	target := rollout.Target{Service: m.GetService(), Generation: m.GetGeneration(), Kind: m.GetKind()}
@@ -70,7 +69,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 				RetryAt: timestampProto(e.RetryAt),
 			}
 			if !e.Deleted {
-				out.Result.Url = a.url(naming.LocalHost(m.GetService()))
+				out.Result.Url = a.publicURL(naming.LocalHost(m.GetService()))
 			}
 		}
 		return stream.Send(out)
@@ -129,15 +128,14 @@ func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
 	return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()}
 }
 
-// DeleteService marks a service as deleted, unless it is already marked. It also accepts a service
-// that is missing from the store but still routed by a gateway, so that the gateway drops its routes.
+// DeleteService writes a service's tombstone. The service may be missing from the store, as long as a
+// gateway still has routes for it.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
 	generation, err := a.writer.Delete(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.DeleteServiceResponse{Generation: generation}, err)
 }
 
-// DeleteRevision deletes a revision if it has no instances and nothing refers to it. The deletion
-// commits only if none of the records read for that check has changed in the meantime.
+// DeleteRevision deletes a revision, atomically checking that it has no instances or references.
 func (a *serviceAPI) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv1.DeleteRevisionRequest]) (*connect.Response[fairleadv1.DeleteRevisionResponse], error) {
 	err := a.writer.DeleteRevision(ctx, changeRequest(ctx, req.Msg), req.Msg.GetRevision())
 	return respond(&fairleadv1.DeleteRevisionResponse{}, err)

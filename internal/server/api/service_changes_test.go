@@ -37,7 +37,7 @@ func (w *fixture) seedTwoRevisions() {
 func (w *fixture) catalog(latest string, earlier ...service.PastPrimary) {
 	w.t.Helper()
 	w.put(service.KindCatalog, "hello", service.Catalog{
-		Service: "hello", ObservedGeneration: 2, LastRevision: 2, Latest: latest, Earlier: earlier, Warm: "hello-00001", WarmUntil: time.Unix(7000, 0),
+		Service: "hello", ObservedGeneration: 2, LastRevision: 2, Latest: latest, PastPrimaries: earlier, Warm: "hello-00001", WarmUntil: time.Unix(7000, 0),
 		Traffic: []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}},
 	})
 }
@@ -245,7 +245,7 @@ func TestDeploy_WarnsWhenTrafficIsPinned(t *testing.T) {
 		w.put(service.KindSaga, "hello.s4", sagaRecord(4, saga.Done, step("finalize", "done", "")))
 		p := w.watch(4)
 		p.readUntil("")
-		want := "hello-00003 receives 0% because traffic is pinned (100% hello-00002); to unpin: fairlead traffic hello LATEST=100"
+		want := "hello-00003 receives 0% because traffic is pinned (100% hello-00002); to send all traffic to the latest revision: fairlead traffic hello LATEST=100"
 		if p.result.Outcome != "done" || p.result.Hint != want {
 			t.Errorf("result = %v", p.result)
 		}

@@ -22,16 +22,16 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	if err != nil {
 		return nil, err
 	}
-	if s.Empty() && a.state.OrphanGateway(name) == "" {
+	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
 		return nil, a.state.NotFound(ctx, name)
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
 	}
 	health := a.health.snapshotHealth(s, w)
-	r := explain.Explain(explain.Facts{
-		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.PendingStops(name), Now: time.Now(),
-		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
+	r := explain.Explain(explain.Input{
+		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
+		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
 		Findings: slices.Concat(healthAlerts(health), a.healthFindings(name), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
@@ -41,22 +41,22 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	return connect.NewResponse(out), nil
 }
 
-// healthFindings returns alerts for a service's failing instances, and for health data that does not
-// match what its health-check settings say to expect.
+// healthFindings returns alerts for a service's failing instances, and for evidence that does not
+// match its health contract.
 func (a *serviceAPI) healthFindings(name string) (lines alert.List) {
-	for _, m := range a.discovery.CapabilityMismatches(name) {
-		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Class, m.Text)
+	for _, m := range a.discovery.SignalMismatches(name) {
+		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Signal, m.Text)
 	}
 	return append(lines, a.outlierFindings(name)...)
 }
 
-// deniedClients lists clients that a service's policy denies but that still cache its endpoints.
-func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.List) {
+// deniedClientAlerts reports clients that a service's policy denies but that still cache its view.
+func (a *serviceAPI) deniedClientAlerts(ctx context.Context, name string) (out alert.List) {
 	n := int32(a.views.DeniedCount(name))
 	if n == 0 {
 		return nil
 	}
-	for _, r := range a.views.Subscriptions(ctx, name, 0).Rows {
+	for _, r := range a.views.Subscriptions(ctx, name, 0).Subscribers {
 		if r.DeniedFor > 0 && r.Connected && len(out) < maxListedClients {
 			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
 				r.Role, r.Name, r.DeniedFor)
@@ -71,8 +71,7 @@ func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.
 // maxOutlierFindings limits how many failing instances `fairlead explain` lists.
 const maxOutlierFindings = 10
 
-// outlierFindings returns an alert for each instance that was taken out of traffic because its
-// requests fail, and for each failing instance that a safety rule keeps in traffic.
+// outlierFindings returns alerts for instances with failing requests, whether ejected or not.
 func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {

@@ -52,7 +52,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 		wantError(t, err, errcode.NotFound, `" not found`)
 		w.seedTwoRevisions()
 		route := routetable.Route{Service: "hello", Hosts: []string{"hello.localhost"}, Splits: []routetable.Split{{Revision: "hello-00002", Percent: 100, Group: "hello-00002", Allowed: []string{"hello-00002"}}}}
-		table := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route})
+		table := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: route})
 		w.put(service.KindGateway, "gw-1", service.Gateway{Name: "gw-1"})
 		w.put(service.KindGateway, "gw-2", service.Gateway{Name: "gw-2"})
 		g := w.gatewayAt("gw-1", table)
@@ -73,7 +73,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 func TestExplain_UnreadableOrOrphanedService(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
-		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
+		if _, err := w.st.Apply(w.ctx, store.Transaction{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
 			t.Fatal(err)
 		}
 		w.wantExplanation("hello", "NeedsOperator", "applied: UnreadableRecord")

@@ -36,17 +36,17 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		Service:            name,
 		Generation:         d.Generation,
 		ObservedGeneration: catalog.ObservedGeneration,
-		Url:                a.url(naming.LocalHost(name)),
+		Url:                a.publicURL(naming.LocalHost(name)),
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
-		DesiredTraffic:     convertAll(d.Traffic, targetProto),
-		Pinned:             d.Pinned() != "",
+		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
+		Pinned:             d.PinnedTrafficText() != "",
 		Warm:               catalog.Warm,
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficProto),
 	}
-	w, err := a.state.World(ctx)
+	cluster, err := a.state.World(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -58,14 +58,14 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	if err != nil {
 		return nil, err
 	}
-	out.Routes = a.routesStatus(name, routes, routesVersion, w)
-	health := a.health.deployedHealth(catalog, routes, revisions, w)
+	out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(ctx, name, catalog))
 	out.Revisions = convertAll(revisions, revisionProto)
-	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, w)
-	out.Instances = a.instances(name, revisions, w)
-	out.MissingCredits = convertAll(service.FindStrandedCredits(w.ByService[name], revisions, w), missingCreditsProto)
+	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
+	out.Instances = a.instanceStatuses(name, revisions, cluster)
+	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), missingCreditsProto)
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
 	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
@@ -82,14 +82,12 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(out), nil
 }
 
-// missingCreditsProto converts a count of unusable credits to its API form. A credit lets a gateway
-// send one concurrent request to an instance; it is unusable if the host cannot reach that gateway.
+// missingCreditsProto converts a count of credits reserved for a gateway that hosts cannot reach.
 func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
-// serviceAlerts returns the named service's alerts: those raised by the leader, those about its
-// policy, and any request for operator action recorded in c.
+// serviceAlerts returns a service's alerts from the leader, its policy and its catalog.
 func (a *serviceAPI) serviceAlerts(ctx context.Context, name string, c service.Catalog) alert.List {
 	const reason = "NeedsOperator"
 	out := a.leader.ServiceAlerts(name)
@@ -115,8 +113,7 @@ func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
 	}
 }
 
-// deploymentProto returns the status of one of sagas, a service's multi-step operations such as
-// deploys. It picks the unfinished one, or else the latest, and returns nil if there are none.
+// deploymentProto describes the unfinished saga, or else the latest. It returns nil if there is none.
 func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	if len(sagas) == 0 {
 		return nil
@@ -134,7 +131,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	}
 }
 
-// deploymentState returns an operation's state as shown to users. One being undone is "running".
+// deploymentState returns a saga's state as shown to users. A saga being undone is "running".
 func deploymentState(s saga.State) string {
 	switch s {
 	case saga.Compensating:
@@ -145,33 +142,34 @@ func deploymentState(s saga.State) string {
 	return string(s)
 }
 
-// routesStatus reports which gateways have acknowledged doc, the named service's published routes.
-// version is doc's store version, or 0 if it does not exist. Unreachable gateways do not count.
-func (a *serviceAPI) routesStatus(name string, doc service.Routes, version uint64, w *service.World) *fairleadv1.RoutesStatus {
-	out := &fairleadv1.RoutesStatus{Gateways: int32(len(w.Gateways))}
-	for _, g := range w.Gateways {
+// routesStatus reports which gateways have acknowledged a service's routes. storeVersion is the
+// version of the routes record, or 0 if there is none. Unreachable gateways never count as
+// acknowledged.
+func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, storeVersion uint64, cluster *service.World) *fairleadv1.RoutesStatus {
+	out := &fairleadv1.RoutesStatus{Gateways: int32(len(cluster.Gateways))}
+	for _, g := range cluster.Gateways {
 		if !g.Reachable() {
 			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
 		}
 		if g.Reachable() {
-			out.Waiting += int32(g.State.Waiting[name])
+			out.Waiting += int32(g.State.Waiting[serviceName])
 		}
 	}
-	if version == 0 {
+	if storeVersion == 0 {
 		return out
 	}
-	v := view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: version}
+	v := view.Version{Incarnation: cluster.Incarnation, Epoch: a.leader.Epoch().Number, Counter: storeVersion}
 	out.Version = v.String()
-	for _, s := range doc.Plan.Splits {
+	for _, s := range routes.Current.Splits {
 		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
 	}
-	if out.Queuing = doc.Queueing(); out.Queuing {
-		out.QueuingSince = timestampProto(doc.At)
+	if out.Queuing = routes.Queueing(); out.Queuing {
+		out.QueuingSince = timestampProto(routes.At)
 	}
-	for _, g := range w.Gateways {
+	for _, g := range cluster.Gateways {
 		serving, _ := g.TableVersions()
 		// Within an incarnation, the store's sequence number alone orders versions.
-		acknowledged := serving.Incarnation == v.Incarnation && serving.Counter >= version
+		acknowledged := serving.Incarnation == v.Incarnation && serving.Counter >= storeVersion
 		switch {
 		case !acknowledged:
 			out.Behind = append(out.Behind, g.Name)
@@ -190,12 +188,12 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 	return out
 }
 
-// instances returns a service's instances on all hosts, sorted by revision and position within it.
-func (a *serviceAPI) instances(name string, revisions []service.Revision, w *service.World) []*fairleadv1.InstanceStatus {
+// instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
+func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.World) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
-	verdicts := a.verdicts(name)
-	for _, i := range w.ByService[name] {
-		s := instanceProto(i, verdicts[i.ID], w)
+	verdicts := a.verdictsByInstanceID(name)
+	for _, i := range cluster.ByService[name] {
+		s := instanceProto(i, verdicts[i.ID], cluster)
 		s.SlotState = slotState(i, revisions)
 		out = append(out, s)
 	}
@@ -205,19 +203,19 @@ func (a *serviceAPI) instances(name string, revisions []service.Revision, w *ser
 	return out
 }
 
-func instanceProto(i fleet.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
+func instanceProto(i fleet.Instance, verdict string, cluster *service.World) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
-		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(w.ProcessState(i)),
+		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
 		Eligibility: cmp.Or(verdict, "unknown"),
 		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
 	}
-	h := w.Hosts[i.Host]
+	h := cluster.Hosts[i.Host]
 	if h.Reachable() || i.State == fleet.InstanceExited {
 		return out
 	}
 	reason := fmt.Sprintf("%s %s ago, when host %s was last seen", i.State, h.SinceLastSeen.Round(time.Second), i.Host)
-	if gateway := w.ReachableOnlyVia(i.Host); gateway != "" {
+	if gateway := cluster.ReachableOnlyVia(i.Host); gateway != "" {
 		reason += "; the host is still connected to gateway " + gateway
 	}
 	if out.Detail != "" {
@@ -227,8 +225,8 @@ func instanceProto(i fleet.Instance, verdict string, w *service.World) *fairlead
 	return out
 }
 
-// slotState compares an instance with the slots (planned placements on hosts) of its revision. It
-// returns "leaving" if its slot is being removed, "stray" if it runs without one, and otherwise "".
+// slotState returns "leaving" if the instance's slot is being removed, "stray" if the instance runs
+// without a slot, and otherwise "".
 func slotState(i fleet.Instance, revisions []service.Revision) string {
 	matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 	for _, r := range revisions {
@@ -246,10 +244,9 @@ func slotState(i fleet.Instance, revisions []service.Revision) string {
 	return "stray"
 }
 
-// verdicts returns the health state of each of a service's instances, keyed by instance ID.
-func (a *serviceAPI) verdicts(name string) map[string]string {
+func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]string {
 	out := map[string]string{}
-	all, _ := a.health.sortedInstances(name)
+	all, _ := a.health.sortedInstances(serviceName)
 	for _, s := range all {
 		out[s.ID] = string(s.Verdict)
 	}

@@ -40,7 +40,7 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 		for _, g := range []string{"gw-a", "gw-b", "gw-c"} {
 			w.put(service.KindGateway, g, service.Gateway{Name: g})
 		}
-		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
+		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Current: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq+5), w.gatewayAt("gw-b", seq-1)}
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive, Pid: 42, Restarts: 2},

@@ -23,8 +23,8 @@ const (
 	// recoveryTimeout limits the wait for processes to reconnect after the outage. It leaves time to
 	// detect a dead stream, and then for every client to reconnect under the server's rate limit.
 	recoveryTimeout = 4 * time.Minute
-	// Routing state is checked every checkInterval. While some processes have not reconnected, it is
-	// checked only every slowCheckInterval, because querying relays is slow.
+	// The intervals between routing checks after the outage. The slow one applies until every process
+	// has reconnected, because querying relays takes time.
 	checkInterval     = 500 * time.Millisecond
 	slowCheckInterval = 10 * time.Second
 	// reconnectGrace is the time allowed for reconnecting, beyond the wait that the server's rate limit
@@ -36,7 +36,7 @@ const (
 // a second connection, for endpoint updates, and a drill tracks the two separately.
 const RoleRouteStream = "routes"
 
-// State is the phase of a drill.
+// State is the phase of a simulated control-plane outage.
 type State string
 
 // The phases of a drill, in order.
@@ -49,22 +49,21 @@ const (
 // Participant is a process that was connected when the drill started.
 type Participant struct {
 	Role, Name string
-	// Reconnected is set once it connects again. ReconnectedAfter is measured from the end of the
-	// outage.
+	// Reconnected is set once the process is back. ReconnectedAfter counts from the end of the outage.
 	Reconnected      bool
 	ReconnectedAfter time.Duration
-	// Report holds its request counts. It is nil if the process restarted or routes no requests.
-	Report *Report
+	// Report holds request counts for the outage. It is nil if the process restarted or sent no report.
+	Report *OutageReport
 	// Session identifies the process. A different session after the outage indicates a restart.
 	Session   string
 	Restarted bool
-	// ViaRelay is set if it reconnected through a relay.
+	// ViaRelay is set if the process reconnected through a relay.
 	ViaRelay bool
 }
 
-// Report counts the calls that a client made while it was disconnected.
-type Report struct {
-	Disconnected              time.Duration
+// OutageReport counts the calls that a client made while disconnected from the control plane.
+type OutageReport struct {
+	DisconnectedFor           time.Duration
 	Calls, Failed, Unroutable uint64 // total, failed at an instance, and without an endpoint
 }
 
@@ -72,7 +71,7 @@ type Report struct {
 // process restarts. Report counts its calls during its last disconnection, and may be nil.
 type Connection struct {
 	Role, Name, Session string
-	Report              *Report
+	Report              *OutageReport
 }
 
 // Drill tracks one simulated control-plane outage. All its times are readings of a monotonic clock.
@@ -82,15 +81,15 @@ type Drill struct {
 	State        State
 	Participants []Participant // sorted by role and name
 	Aborted      bool
-	// Floor is the minimum rate at which the server lets clients reconnect.
-	Floor admission.Floor `json:"-"`
+	// ReconnectFloor is the minimum rate at which the server lets clients reconnect.
+	ReconnectFloor admission.MinLimit `json:"-"`
 	// Warnings names the processes that, when the drill started, were at risk of misrouting.
 	Warnings alert.List
-	// Routers holds each gateway's and client's state before and after, sorted by role and name.
-	Routers []Router
+	// Routers holds the result for each gateway and client identity, sorted by role and name.
+	Routers []RouterResult
 
 	baseline                                    []routing.Status // routing state before the outage
-	relayed                                     bool             // a gateway or client uses a relay
+	relayInUse                                  bool             // some gateway or client is connected through a relay
 	violations                                  alert.List       // problems not tied to one gateway or client
 	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
@@ -130,8 +129,8 @@ func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
 	for _, p := range d.Participants {
 		before[Connection{Role: p.Role, Name: p.Name, Session: p.Session}] = true
 	}
-	same := make(map[Connection]*Report, len(conns)) // sessions that predate the outage
-	fresh := map[[2]string]bool{}                    // role and name of new sessions
+	same := make(map[Connection]*OutageReport, len(conns)) // sessions that predate the outage
+	fresh := map[[2]string]bool{}                          // role and name of new sessions
 	for _, s := range conns {
 		id := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
 		if before[id] {
@@ -162,8 +161,8 @@ func (d *Drill) allReconnected() bool {
 	return !slices.ContainsFunc(d.Participants, func(p Participant) bool { return !p.Reconnected })
 }
 
-// Verdict is the result of a drill.
-type Verdict struct {
+// Result is the pass or fail decision for a drill, with its measurements.
+type Result struct {
 	// Passed is set if the drill completed without violations.
 	Passed     bool
 	Violations alert.List
@@ -176,14 +175,14 @@ type Verdict struct {
 	MaxStaleness time.Duration
 	// RecoveryTime is the time until the last participant reconnected.
 	RecoveryTime time.Duration
-	// RoutersChecked counts the gateways and clients whose routing state was compared before and after
-	// the outage. MaxLastSeenAge is the longest time since any of them was heard from.
+	// RoutersChecked counts the gateways and clients whose routing state was checked after the outage.
+	// MaxLastSeenAge is the longest time since any of them sent a message.
 	RoutersChecked int
 	MaxLastSeenAge time.Duration
 }
 
-// Verdict reports whether a finished drill passed, with its violations and request counts.
-func (d *Drill) Verdict() (v Verdict) {
+// Result reports whether a finished drill passed, with its violations and request counts.
+func (d *Drill) Result() (v Result) {
 	var missing, unreported, restarted, late, before, viaRelay []string
 	limit := d.reconnectLimit()
 	for _, p := range d.Participants {
@@ -208,8 +207,8 @@ func (d *Drill) Verdict() (v Verdict) {
 			continue
 		}
 		v.Calls, v.Failed, v.Unroutable = v.Calls+p.Report.Calls, v.Failed+p.Report.Failed, v.Unroutable+p.Report.Unroutable
-		v.MaxStaleness = max(v.MaxStaleness, p.Report.Disconnected)
-		if past := p.Report.Disconnected - p.ReconnectedAfter - (d.resumedAt - d.startedAt); past > reconnectGrace {
+		v.MaxStaleness = max(v.MaxStaleness, p.Report.DisconnectedFor)
+		if past := p.Report.DisconnectedFor - p.ReconnectedAfter - (d.resumedAt - d.startedAt); past > reconnectGrace {
 			before = append(before, fmt.Sprintf("%s (%s before)", id, past.Round(time.Second)))
 		}
 		if p.Report.Unroutable > 0 {
@@ -240,7 +239,7 @@ func (d *Drill) Verdict() (v Verdict) {
 		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)
 	}
 	switch {
-	case len(viaRelay) > 0 || d.relayed:
+	case len(viaRelay) > 0 || d.relayInUse:
 		v.Notes.Add("RelayedNotCounted", "Requests made while connected to a relay are not counted.")
 	case v.Calls == 0:
 		v.Notes.Add("NoRequests", "No requests were made, so the drill tested only reconnection.")
@@ -253,13 +252,13 @@ func (d *Drill) Verdict() (v Verdict) {
 }
 
 // addRouterResults adds a violation to v if gateways or clients lost routing state during the drill.
-// It skips the processes that never reconnected, which missing lists as "ROLE/NAME".
-func (v *Verdict) addRouterResults(d *Drill, missing []string) {
+// It ignores the "ROLE/NAME" entries in neverReconnected, which are reported separately.
+func (v *Result) addRouterResults(d *Drill, neverReconnected []string) {
 	v.RoutersChecked = len(d.Routers)
 	var regressed []string
 	for _, r := range d.Routers {
 		v.MaxLastSeenAge = max(v.MaxLastSeenAge, r.LastSeenAge)
-		if len(r.Violations) > 0 && !slices.Contains(missing, r.id()) {
+		if len(r.Violations) > 0 && !slices.Contains(neverReconnected, r.id()) {
 			regressed = append(regressed, r.id())
 		}
 	}
@@ -275,19 +274,19 @@ func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 // reconnectLimit returns the time allowed for all processes to reconnect after the outage.
 func (d *Drill) reconnectLimit() time.Duration {
 	n := len(d.Participants)
-	return reconnectGrace + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)
+	return reconnectGrace + admission.TimeToAdmit(n, d.ReconnectFloor.RegionLimit(n)).Truncate(time.Second)
 }
 
 func sendsRequests(role string) bool {
 	return role != "host" && role != "relay" && role != "prober" && role != RoleRouteStream
 }
 
-// maxListed limits how many names one alert message lists.
-const maxListed = 10
+// maxListedNames limits how many names one alert message lists.
+const maxListedNames = 10
 
-func joinTruncated(all []string) string {
-	text := strings.Join(all[:min(len(all), maxListed)], ", ")
-	if more := len(all) - maxListed; more > 0 {
+func joinTruncated(names []string) string {
+	text := strings.Join(names[:min(len(names), maxListedNames)], ", ")
+	if more := len(names) - maxListedNames; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return text

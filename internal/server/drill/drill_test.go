@@ -32,10 +32,10 @@ func finishedDrill(before, after []Connection) *Drill {
 
 func TestVerdict_PassesWhenAllRecover(t *testing.T) {
 	after := connections("gateway/g", "host/h", "service/web")
-	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Failed: 3}
-	after[2].Report = &Report{Disconnected: 60 * sec, Calls: 70}
+	after[0].Report = &OutageReport{DisconnectedFor: 61 * sec, Calls: 5000, Failed: 3}
+	after[2].Report = &OutageReport{DisconnectedFor: 60 * sec, Calls: 70}
 	d := finishedDrill(connections("gateway/g", "host/h", "service/web"), after)
-	v := d.Verdict()
+	v := d.Result()
 	if !v.Passed || v.Calls != 5070 || v.Failed != 3 || v.MaxStaleness != 61*sec || v.RecoveryTime != sec || d.Elapsed(time.Hour) != 61*sec {
 		t.Errorf("%+v after %s", v, d.Elapsed(time.Hour))
 	}
@@ -46,8 +46,8 @@ func TestVerdict_PassesWhenAllRecover(t *testing.T) {
 
 func TestVerdict_FailsOnUnroutableOrMissingClients(t *testing.T) {
 	after := connections("gateway/g")
-	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Unroutable: 2}
-	v := finishedDrill(connections("gateway/g", "gateway/h"), after).Verdict()
+	after[0].Report = &OutageReport{DisconnectedFor: 61 * sec, Calls: 5000, Unroutable: 2}
+	v := finishedDrill(connections("gateway/g", "gateway/h"), after).Result()
 	if v.Passed || codes(v.Violations) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
 		t.Errorf("%+v", v)
 	}
@@ -61,7 +61,7 @@ func TestVerdict_NotesInconclusiveDrill(t *testing.T) {
 	d.StartRecovery(10 * sec)
 	d.ObserveConnections(11*sec, after)
 	d.CheckRouting(11*sec, nil)
-	v := d.Verdict()
+	v := d.Result()
 	text := codes(v.Notes)
 	for _, want := range []string{"Restarted[clients:gateway/g]", "NoRequestCounts[clients:gateway/g, gateway/old]", "NoRequests", "DrillAborted"} {
 		if !strings.Contains(text, want) {
@@ -85,8 +85,8 @@ func TestDrill_PhasesTimeOut(t *testing.T) {
 		t.Errorf("state = %s, want Recovery", d.State)
 	}
 	d.CheckRouting(13*sec+recoveryTimeout, nil)
-	if d.State != Finished || d.Verdict().Passed {
-		t.Errorf("state = %s, verdict = %+v; want finished and failed", d.State, d.Verdict())
+	if d.State != Finished || d.Result().Passed {
+		t.Errorf("state = %s, verdict = %+v; want finished and failed", d.State, d.Result())
 	}
 }
 

@@ -13,34 +13,33 @@ import (
 
 const roleGateway = "gateway"
 
-// Router holds the routing state, before and after the outage, of one gateway or of all client
-// processes that share an identity.
-type Router struct {
+// RouterResult describes how one gateway or client came through a simulated control-plane outage.
+// Client processes that share an identity share one RouterResult.
+type RouterResult struct {
 	Role, Name string
-	// Before and After count its connected processes.
-	Before, After int
-	// Services counts the services whose endpoints it had cached before the outage. Current counts
-	// those for which it now has the latest endpoints.
-	Services, Current int
-	// Serving is the version of a gateway's active route table.
-	Serving     view.Version
-	LastSeenAge time.Duration
-	// Violations lists the ways in which its state is worse than before.
+	// The number of connected processes before and after the outage.
+	ProcessesBefore, ProcessesAfter int
+	// CachedServices counts the services with a cached view before the outage. UpToDateServices counts
+	// those among them for which the latest view is now cached.
+	CachedServices, UpToDateServices int
+	// RouteVersion is the version of a gateway's active route table.
+	RouteVersion view.Version
+	LastSeenAge  time.Duration
+	// Violations lists the routing state that was lost or went back to an older version.
 	Violations alert.List
 }
 
-func (r Router) id() string { return r.Role + "/" + r.Name }
+func (r RouterResult) id() string { return r.Role + "/" + r.Name }
 
 // routerKey identifies a gateway or client. Many processes may share one key.
 type routerKey struct{ role, name string }
 
-// routerState summarizes the routes and view (endpoint list) of one service, as held by a gateway or
-// by all client processes that share an identity.
+// routerState summarizes what one gateway or client identity has cached for one service.
 type routerState struct {
 	processes, withoutView int          // connected processes, and those among them that have no view
 	oldestView             view.Version // zero if no process has a view
-	current                bool         // every process has the latest view
-	serving                view.Version // a gateway's active route table
+	upToDate               bool         // every process has the latest view
+	routeVersion           view.Version // a gateway's active route table
 	drifted                bool         // the gateway's routes are unknown or differ from the published ones
 	lastSeenAge            time.Duration
 }
@@ -59,8 +58,8 @@ func routerStates(s routing.Status) map[routerKey]routerState {
 		}
 		x.processes++
 		x.lastSeenAge = max(x.lastSeenAge, r.SinceLastSeen)
-		x.current = r.View == s.Published && (x.processes == 1 || x.current)
-		x.serving, x.drifted = r.Serving, r.RoutesUnknown
+		x.upToDate = r.View == s.Published && (x.processes == 1 || x.upToDate)
+		x.routeVersion, x.drifted = r.Serving, r.RoutesUnknown
 		switch {
 		case r.View.IsZero():
 			x.withoutView++
@@ -99,17 +98,18 @@ func Warnings(statuses []routing.Status) (out alert.List) {
 	}
 	slices.Sort(unreachable)
 	for _, relay := range slices.Compact(unreachable) {
-		out = append(out, relayUnreachable(relay))
+		out = append(out, relayUnreachableAlert(relay))
 	}
 	slices.SortFunc(out, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
 	return out
 }
 
-func relayUnreachable(relay string) alert.Alert {
+func relayUnreachableAlert(relay string) alert.Alert {
 	return alert.New("RelayUnreachable", "{relay} did not report its clients.", relay)
 }
 
-// gatewayWarnings returns a warning if r is a gateway that may misroute during a drill.
+// gatewayWarnings returns a warning if r is a gateway that may misroute during a control-plane
+// outage.
 func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 	switch {
 	case r.Role != roleGateway:
@@ -124,12 +124,11 @@ func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 	return out
 }
 
-// RoutingCheckDue reports whether it is time to call CheckRouting. While some processes have not
-// reconnected directly, checks still run, less often, to find those that switched to a relay.
+// RoutingCheckDue reports whether it is time to call CheckRouting.
 func (d *Drill) RoutingCheckDue(now time.Duration) bool {
 	interval := checkInterval
 	if !d.allReconnected() && now-d.resumedAt < recoveryTimeout {
-		interval = slowCheckInterval
+		interval = slowCheckInterval // keep checking, to find clients that switched to a relay
 	}
 	return d.State == Recovery && now-max(d.checkedAt, d.resumedAt) >= interval
 }
@@ -141,9 +140,9 @@ func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
 		return
 	}
 	d.checkedAt = now
-	d.compare(statuses)
+	d.compareWithBaseline(statuses)
 	d.markReconnectedViaRelay(now, statuses)
-	recovered := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r Router) bool { return len(r.Violations) > 0 })
+	recovered := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r RouterResult) bool { return len(r.Violations) > 0 })
 	if recovered || now-d.resumedAt >= recoveryTimeout {
 		d.State, d.finishedAt = Finished, now
 	}
@@ -159,7 +158,7 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 			if !r.Connected || r.Via == "" && r.Role != roleGateway { // a gateway may also get its views from a relay
 				continue
 			}
-			if d.relayed = d.relayed || r.Via != ""; r.Outage != nil && r.Outage.Duration <= now-d.startedAt+reconnectGrace {
+			if d.relayInUse = d.relayInUse || r.Via != ""; r.Outage != nil && r.Outage.Duration <= now-d.startedAt+reconnectGrace {
 				serviceReports[routerKey{r.Role, r.Name}] = append(serviceReports[routerKey{r.Role, r.Name}], r.Outage)
 			}
 		}
@@ -172,19 +171,19 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 	for i := range d.Participants {
 		p := &d.Participants[i]
 		r := d.findRouter(p.Role, p.Name)
-		if p.Reconnected || r == nil || r.After < r.Before {
+		if p.Reconnected || r == nil || r.ProcessesAfter < r.ProcessesBefore {
 			continue
 		}
 		p.Reconnected, p.ViaRelay, p.ReconnectedAfter = true, true, now-d.resumedAt
 		if key := (routerKey{p.Role, p.Name}); len(reports[key]) > 0 {
 			a := reports[key][0]
 			reports[key] = reports[key][1:]
-			p.Report = &Report{Disconnected: a.Duration, Calls: a.Calls, Failed: a.Failed, Unroutable: a.Unroutable}
+			p.Report = &OutageReport{DisconnectedFor: a.Duration, Calls: a.Calls, Failed: a.Failed, Unroutable: a.Unroutable}
 		}
 	}
 }
 
-func (d *Drill) findRouter(role, name string) *Router {
+func (d *Drill) findRouter(role, name string) *RouterResult {
 	for i := range d.Routers {
 		if d.Routers[i].Role == role && d.Routers[i].Name == name {
 			return &d.Routers[i]
@@ -193,13 +192,13 @@ func (d *Drill) findRouter(role, name string) *Router {
 	return nil
 }
 
-// compare rebuilds d.Routers and d.violations by comparing statuses with those before the outage.
-func (d *Drill) compare(statuses []routing.Status) {
+// compareWithBaseline rebuilds d.Routers and d.violations from the changes since the drill started.
+func (d *Drill) compareWithBaseline(statuses []routing.Status) {
 	byService := make(map[string]routing.Status, len(statuses))
 	for _, s := range statuses {
 		byService[s.Service] = s
 	}
-	all := map[routerKey]*Router{}
+	all := map[routerKey]*RouterResult{}
 	d.violations = nil
 	for _, before := range d.baseline {
 		after := byService[before.Service]
@@ -212,39 +211,39 @@ func (d *Drill) compare(statuses []routing.Status) {
 	for _, r := range all {
 		d.Routers = append(d.Routers, *r)
 	}
-	slices.SortFunc(d.Routers, func(a, b Router) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(d.Routers, func(a, b RouterResult) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
 }
 
 // compareService compares one service's routing state before and after the outage, and adds the
 // result for each gateway and client to its entry in routers.
-func (d *Drill) compareService(routers map[routerKey]*Router, before, after routing.Status) {
-	states := routerStates(after)
-	complete := before.Omitted == 0 && after.Omitted == 0 // absence from a truncated list proves nothing
-	for key, old := range routerStates(before) {
+func (d *Drill) compareService(routers map[routerKey]*RouterResult, oldStatus, newStatus routing.Status) {
+	states := routerStates(newStatus)
+	complete := oldStatus.Omitted == 0 && newStatus.Omitted == 0 // absence from a truncated list proves nothing
+	for key, old := range routerStates(oldStatus) {
 		r := routers[key]
 		if r == nil {
-			r = &Router{Role: key.role, Name: key.name}
+			r = &RouterResult{Role: key.role, Name: key.name}
 			routers[key] = r
 		}
 		cur := states[key]
-		r.Before, r.After = max(r.Before, old.processes), max(r.After, cur.processes)
-		r.LastSeenAge, r.Serving = max(r.LastSeenAge, cur.lastSeenAge), cur.serving
+		r.ProcessesBefore, r.ProcessesAfter = max(r.ProcessesBefore, old.processes), max(r.ProcessesAfter, cur.processes)
+		r.LastSeenAge, r.RouteVersion = max(r.LastSeenAge, cur.lastSeenAge), cur.routeVersion
 		if !old.oldestView.IsZero() {
-			if r.Services++; cur.current {
-				r.Current++
+			if r.CachedServices++; cur.upToDate {
+				r.UpToDateServices++
 			}
 		}
 		if cur.processes < old.processes && complete {
-			addOnce(&r.Violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", old.processes-cur.processes, old.processes, before.Service))
+			addOnce(&r.Violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", old.processes-cur.processes, old.processes, oldStatus.Service))
 		} else if cur.processes > 0 {
-			addOnce(&r.Violations, findRegression(before.Service, key, old, cur))
+			addOnce(&r.Violations, findRegression(oldStatus.Service, key, old, cur))
 		}
 	}
-	if !complete && after.Callers < before.Callers {
-		d.violations = append(d.violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", before.Callers-after.Callers, before.Callers, before.Service))
+	if !complete && newStatus.Callers < oldStatus.Callers {
+		d.violations = append(d.violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", oldStatus.Callers-newStatus.Callers, oldStatus.Callers, oldStatus.Service))
 	}
-	for _, relay := range after.UnreachableRelays {
-		addOnce(&d.violations, relayUnreachable(relay))
+	for _, relay := range newStatus.UnreachableRelays {
+		addOnce(&d.violations, relayUnreachableAlert(relay))
 	}
 }
 
@@ -256,18 +255,18 @@ func addOnce(l *alert.List, a alert.Alert) {
 	}
 }
 
-// findRegression returns an alert if, between old and cur, a gateway or client lost its routes or
-// endpoints, went back to an older version, or drifted from the published routes; else a zero Alert.
-func findRegression(service string, key routerKey, old, cur routerState) alert.Alert {
+// findRegression returns an alert if a gateway's or client's routes or view are worse in newState
+// than in oldState: missing, older or unrecognized. Otherwise it returns the zero Alert.
+func findRegression(service string, key routerKey, oldState, newState routerState) alert.Alert {
 	switch {
-	case key.role == roleGateway && !old.serving.IsZero() && cur.serving.IsZero():
+	case key.role == roleGateway && !oldState.routeVersion.IsZero() && newState.routeVersion.IsZero():
 		return alert.New("RouteTableLost", "Lost its route table.")
-	case key.role == roleGateway && (cur.serving.Compare(old.serving) == view.Older || cur.drifted && !old.drifted):
-		return alert.New("RouteTableRegressed", "Its routes went back from version {before} to {after}.", old.serving, cur.serving)
-	case cur.withoutView > old.withoutView && !old.oldestView.IsZero():
+	case key.role == roleGateway && (newState.routeVersion.Compare(oldState.routeVersion) == view.Older || newState.drifted && !oldState.drifted):
+		return alert.New("RouteTableRegressed", "Its routes went back from version {before} to {after}.", oldState.routeVersion, newState.routeVersion)
+	case newState.withoutView > oldState.withoutView && !oldState.oldestView.IsZero():
 		return alert.New("ViewLost", "Lost its cached endpoints for {service}.", service)
-	case !old.oldestView.IsZero() && cur.oldestView.Compare(old.oldestView) == view.Older:
-		return alert.New("ViewRegressed", "Its endpoint list for {service} went back from version {before} to {after}.", service, old.oldestView, cur.oldestView)
+	case !oldState.oldestView.IsZero() && newState.oldestView.Compare(oldState.oldestView) == view.Older:
+		return alert.New("ViewRegressed", "Its endpoint list for {service} went back from version {before} to {after}.", service, oldState.oldestView, newState.oldestView)
 	}
 	return alert.Alert{}
 }

@@ -62,10 +62,10 @@ func TestCheckRouting_ReportsMissingRouters(t *testing.T) {
 	before := routingStatus(version(1, 5), gateway("g", version(1, 4)), gateway("h", version(1, 4)), caller("web", version(1, 5)), caller("web", version(1, 5)), caller("job", version(1, 5)), caller("own", version(1, 5)))
 	good := routingStatus(version(2, 5), gateway("g", version(2, 4)), gateway("h", version(2, 4)), caller("web", version(2, 5)), caller("web", version(2, 5)), caller("job", version(1, 5)), caller("own", version(2, 5)), caller("another", view.Version{}))
 	d := checkedDrill(before, good)
-	if v := d.Verdict(); d.State != Finished || !v.Passed || v.RoutersChecked != 5 {
+	if v := d.Result(); d.State != Finished || !v.Passed || v.RoutersChecked != 5 {
 		t.Errorf("all recovered: %s, %+v", d.State, v)
 	}
-	if r := d.findRouter("service", "job"); r.Services != 1 || r.Current != 0 || len(r.Violations) > 0 {
+	if r := d.findRouter("service", "job"); r.CachedServices != 1 || r.UpToDateServices != 0 || len(r.Violations) > 0 {
 		t.Errorf("client with an unchanged view: %+v", r)
 	}
 
@@ -76,7 +76,7 @@ func TestCheckRouting_ReportsMissingRouters(t *testing.T) {
 		t.Error("the drill did not wait for missing routers")
 	}
 	d.CheckRouting(time.Minute+recoveryTimeout, []routing.Status{routingStatus(version(2, 5), gateway("g", version(2, 4)), gateway("h", view.Version{}), caller("web", version(2, 5)), left, caller("own", view.Version{}))})
-	v := d.Verdict()
+	v := d.Result()
 	want := "RoutingRegressed[clients:gateway/h, service/job, service/own, service/web count:4 total:5] RouteTableLost[] " +
 		"ClientsMissing[count:1 service:payments total:1] ViewLost[service:payments] ClientsMissing[count:1 service:payments total:2]"
 	all := v.Violations
@@ -102,7 +102,7 @@ func TestCheckRouting_DetectsVersionRegression(t *testing.T) {
 	before := routingStatus(version(3, 5), gateway("g", version(3, 4)), caller("web", version(3, 5)))
 	d := checkedDrill(before, routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4))))
 	d.CheckRouting(time.Minute+recoveryTimeout, []routing.Status{routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4)))})
-	v := d.Verdict()
+	v := d.Result()
 	if text := codes(d.findRouter("gateway", "g").Violations) + codes(d.findRouter("service", "web").Violations); v.Passed || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
 		t.Errorf("%+v", v)
 	}
@@ -116,12 +116,12 @@ func TestCheckRouting_ComparesCountsWhenTruncated(t *testing.T) {
 	after.UnreachableRelays = []string{"relay/r1"}
 	d := checkedDrill(before, after)
 	d.CheckRouting(time.Minute+recoveryTimeout, []routing.Status{after})
-	if v := d.Verdict(); v.Passed || codes(v.Violations) != "ClientsMissing[count:11 service:payments total:4001] RelayUnreachable[relay:relay/r1]" {
+	if v := d.Result(); v.Passed || codes(v.Violations) != "ClientsMissing[count:11 service:payments total:4001] RelayUnreachable[relay:relay/r1]" {
 		t.Errorf("%+v", v)
 	}
 	deleted := after
 	deleted.Deleting = true
-	if v := checkedDrill(before, deleted).Verdict(); !v.Passed {
+	if v := checkedDrill(before, deleted).Result(); !v.Passed {
 		t.Errorf("service deleted during the drill: %+v", v)
 	}
 }
@@ -132,10 +132,10 @@ func TestVerdict_NotesRelayedAndSlowReconnects(t *testing.T) {
 	d := New("x", time.Minute, before, []routing.Status{statuses}, 0)
 	d.StartRecovery(time.Minute)
 	after := before[1:2]
-	after[0].Report = &Report{Disconnected: 100 * sec, Calls: 1}
+	after[0].Report = &OutageReport{DisconnectedFor: 100 * sec, Calls: 1}
 	d.ObserveConnections(time.Minute+40*sec, after)
 	idle := connections("service/idle")
-	idle[0].Report = &Report{Disconnected: 10 * time.Minute, Calls: 1}
+	idle[0].Report = &OutageReport{DisconnectedFor: 10 * time.Minute, Calls: 1}
 	d.ObserveConnections(time.Minute+41*sec, idle)
 	if !d.RoutingCheckDue(time.Minute + 41*sec) {
 		t.Error("RoutingCheckDue = false while a participant is missing")
@@ -143,7 +143,7 @@ func TestVerdict_NotesRelayedAndSlowReconnects(t *testing.T) {
 	web := &statuses.Routers[0]
 	web.Via, web.Outage = "r1", &routing.OutageReport{Duration: 3 * sec, Calls: 7}
 	d.CheckRouting(time.Minute+41*sec, []routing.Status{statuses})
-	v := d.Verdict()
+	v := d.Result()
 	text := codes(v.Notes)
 	for _, want := range []string{
 		"SlowReconnect[clients:service/idle (41s), service/slow (40s) limit:10s]",

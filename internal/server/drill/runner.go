@@ -74,27 +74,27 @@ func (d *Runner) Close() {
 func (d *Runner) sinceCreated() time.Duration { return time.Since(d.createdAt) }
 
 // connections returns the connected subscribers, gateways and hosts.
-func (d *Runner) connections() (all []Connection) {
+func (d *Runner) connections() (conns []Connection) {
 	for _, s := range d.cfg.Views.Inspector.Subscribers() {
 		if s.Connected {
 			x := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
 			if s.Outage != nil {
-				x.Report = &Report{Disconnected: s.Outage.Duration, Calls: s.Outage.Calls, Failed: s.Outage.Failed, Unroutable: s.Outage.Unroutable}
+				x.Report = &OutageReport{DisconnectedFor: s.Outage.Duration, Calls: s.Outage.Calls, Failed: s.Outage.Failed, Unroutable: s.Outage.Unroutable}
 			}
-			all = append(all, x)
+			conns = append(conns, x)
 		}
 	}
 	for _, g := range d.cfg.Gateways() {
 		if g.Connected {
-			all = append(all, Connection{Role: RoleRouteStream, Name: g.Name, Session: g.Session})
+			conns = append(conns, Connection{Role: RoleRouteStream, Name: g.Name, Session: g.Session})
 		}
 	}
 	for _, h := range d.cfg.Hosts() {
 		if h.Connected {
-			all = append(all, Connection{Role: "host", Name: h.Name})
+			conns = append(conns, Connection{Role: "host", Name: h.Name})
 		}
 	}
-	return all
+	return conns
 }
 
 // routingStatusTimeout limits the time spent querying relays for their subscribers.
@@ -109,18 +109,17 @@ func (d *Runner) routingStatus() []routing.Status {
 		published = append(published, r.Service)
 	}
 	return d.cfg.RoutingStatus(published, func(name string) routing.Subscriptions {
-		return d.cfg.Views.Inspector.Subscriptions(ctx, name, viewstream.MaxRows)
+		return d.cfg.Views.Inspector.Subscriptions(ctx, name, viewstream.MaxQueryResults)
 	})
 }
 
-// checkStart returns an error if a drill cannot start now.
-func (d *Runner) checkStart(duration time.Duration) error {
+func (d *Runner) checkCanStart(duration time.Duration) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.checkStartLocked(duration)
+	return d.checkCanStartLocked(duration)
 }
 
-func (d *Runner) checkStartLocked(duration time.Duration) error {
+func (d *Runner) checkCanStartLocked(duration time.Duration) error {
 	switch {
 	case duration < MinDuration || duration > MaxDuration:
 		return errcode.New(errcode.Invalid, fmt.Sprintf("set --for to between %s and %s", MinDuration, MaxDuration), "drill duration %s is out of range", duration)
@@ -132,9 +131,10 @@ func (d *Runner) checkStartLocked(duration time.Duration) error {
 	return nil
 }
 
-// Prepare checks that a drill can start, and returns the connected process count and [Warnings].
+// Prepare checks that a drill can start. It counts the connected processes and returns any
+// [Warnings].
 func (d *Runner) Prepare(duration time.Duration) (participants int, warnings alert.List, err error) {
-	if err := d.checkStart(duration); err != nil {
+	if err := d.checkCanStart(duration); err != nil {
 		return 0, nil, err
 	}
 	return len(d.connections()), Warnings(d.routingStatus()), nil
@@ -142,19 +142,19 @@ func (d *Runner) Prepare(duration time.Duration) (participants int, warnings ale
 
 // Start records a new drill and suspends the leader for the given duration.
 func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
-	if err := d.checkStart(duration); err != nil {
+	if err := d.checkCanStart(duration); err != nil {
 		return err
 	}
 	statuses := d.routingStatus()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err := d.checkStartLocked(duration); err != nil { // another drill may have started
+	if err := d.checkCanStartLocked(duration); err != nil { // another drill may have started
 		return err
 	}
 	next := New(ulid.Make().String(), duration, d.connections(), statuses, d.sinceCreated())
-	next.Floor = d.cfg.Views.Admission.Params().Floor
+	next.ReconnectFloor = d.cfg.Views.Admission.Params().Floor
 	at := time.Now().UTC()
-	if err := d.record(ctx, next, at); err != nil {
+	if err := d.saveDrill(ctx, next, at); err != nil {
 		return fmt.Errorf("cannot record the start of the drill: %w", err)
 	}
 	if err := d.cfg.Leader.Suspend(duration); err != nil {
@@ -162,12 +162,12 @@ func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
 	}
 	d.last, d.startedAt, d.running, d.abort = next, at, true, make(chan struct{})
 	d.cfg.Log.Warn("drill started; control plane suspended", "duration", duration, "id", next.ID)
-	d.wg.Go(func() { d.run(next, at, d.abort) })
+	d.wg.Go(func() { d.monitor(next, at, d.abort) })
 	return nil
 }
 
-// run monitors a drill until it finishes or the Runner is closed.
-func (d *Runner) run(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
+// monitor monitors a drill until it finishes or the Runner is closed.
+func (d *Runner) monitor(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -193,10 +193,10 @@ func (d *Runner) finish(drill *Drill, startedAt time.Time) {
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	if err := d.record(ctx, drill, startedAt); err != nil {
+	if err := d.saveDrill(ctx, drill, startedAt); err != nil {
 		d.cfg.Log.Warn("cannot record the drill result", "error", err)
 	}
-	v := drill.Verdict()
+	v := drill.Result()
 	d.cfg.Log.Info("drill finished", "passed", v.Passed, "violations", v.Violations, "calls", v.Calls)
 	d.recordEvents(ctx, drill, v)
 }
@@ -230,7 +230,7 @@ func (d *Runner) pollConnections() (finished, checkDue bool) {
 }
 
 // Last returns a copy of the latest drill, or nil, with its start time and elapsed time.
-func (d *Runner) Last() (last *Drill, at time.Time, elapsed time.Duration) {
+func (d *Runner) Last() (last *Drill, startedAt time.Time, elapsed time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.last == nil {
@@ -255,25 +255,25 @@ func (d *Runner) Stop() error {
 	return nil
 }
 
-// drillRecord is the stored form of a drill.
+// drillRecord is the stored summary of a simulated control-plane outage.
 type drillRecord struct {
-	At           time.Time  `json:"at"`
+	StartedAt    time.Time  `json:"at"`
 	Duration     string     `json:"duration"`
 	State        State      `json:"state"`
 	Aborted      bool       `json:"aborted,omitempty"`
 	Participants int        `json:"participants"`
 	Warnings     alert.List `json:"warnings,omitempty"`
-	Verdict      *Verdict   `json:"verdict,omitempty"`
+	Verdict      *Result    `json:"verdict,omitempty"`
 }
 
 // retainedDrills is the number of past drill records to keep.
 const retainedDrills = 20
 
-// record stores a drill's state and deletes the oldest drill records.
-func (d *Runner) record(ctx context.Context, x *Drill, startedAt time.Time) error {
-	r := drillRecord{At: startedAt, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
+// saveDrill stores a drill's state and deletes the oldest drill records.
+func (d *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) error {
+	r := drillRecord{StartedAt: startedAt, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
 	if x.State == Finished {
-		r.Verdict = new(x.Verdict())
+		r.Verdict = new(x.Result())
 	}
 	body, err := json.Marshal(r)
 	if err != nil {
@@ -287,12 +287,12 @@ func (d *Runner) record(ctx context.Context, x *Drill, startedAt time.Time) erro
 	for i := 0; i < len(docs)-retainedDrills; i++ { // names are ULIDs, so the oldest come first
 		writes = append(writes, store.Write{Key: docs[i].Key, Unconditional: true, Delete: true})
 	}
-	_, err = d.cfg.Store.Apply(ctx, store.Apply{ID: ulid.Make().String(), Writes: writes})
+	_, err = d.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
 	return err
 }
 
 // recordEvents adds the drill's result to the events of every service.
-func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Verdict) {
+func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
 	a := alert.New("DrillEnded", "A {length} control-plane drill finished (passed: {passed}). {unroutable} of {total} requests had no route.",
 		x.Duration, v.Passed, v.Unroutable, v.Calls)
 	for _, violation := range v.Violations {
@@ -301,12 +301,12 @@ func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Verdict) {
 	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	var writes []store.Write
 	for _, doc := range docs {
-		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.With(a))
+		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.WithAlert(a))
 		err = errors.Join(err, merr)
 		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
 	}
 	if err == nil && len(writes) > 0 {
-		_, err = d.cfg.Store.Apply(ctx, store.Apply{ID: ulid.Make().String(), Writes: writes})
+		_, err = d.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
 	}
 	if err != nil {
 		d.cfg.Log.Warn("cannot record drill events", "error", err)

@@ -38,13 +38,13 @@ type Service struct {
 	Now           func() time.Time
 	Log           *slog.Logger
 
-	enforcers sync.Map // key: *[]string of revoked identities; value: the peer that enforces them
+	peerRevocations sync.Map // maps *[]string of revoked "ROLE/NAME" to the identity.Peer that enforces them
 }
 
 func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
-// Renew issues a new certificate for the caller's identity, even if its current one has expired. A
-// service's certificate is renewed only while the host that it was issued to still runs the service.
+// Renew issues a new certificate for the caller's identity, even if the current one has expired.
+// Renewing a service's certificate requires that the host named in it still runs the service.
 func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() || p.Local {
@@ -110,8 +110,8 @@ func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]
 	return cert, nil
 }
 
-// Issued records that a certificate was issued for an identity, which reserves its name.
-type Issued struct {
+// IssuedIdentity records that a certificate was issued for an identity, which reserves its name.
+type IssuedIdentity struct {
 	Role  identity.Role `json:"role"`
 	Name  string        `json:"name"`
 	At    time.Time     `json:"at"` // most recent issue
@@ -124,21 +124,21 @@ func issuedRecordKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
 }
 
-// claimName reserves an identity's name in the store before its certificate is returned. If several
-// requests claim a name at once, only one succeeds. A name that is already in use is an error, unless
-// reissue is set or the same join token is being retried.
-func (s *Service) claimName(ctx context.Context, id identity.ID, token string, reissue bool) error {
+// claimName reserves an identity's name in the store. Of several concurrent claims, only one
+// succeeds. A name that is already in use is an error unless reissue is set. tokenID is the join
+// token, if any.
+func (s *Service) claimName(ctx context.Context, id identity.ID, tokenID string, reissue bool) error {
 	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
 	key := issuedRecordKey(id.Role, id.Name)
-	rec, version, found, err := records.Get[Issued](ctx, s.Store, key.Kind, key.Name)
+	rec, version, found, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
 	switch {
 	case err != nil:
 		return err
-	case token != "" && rec.Token == token:
+	case tokenID != "" && rec.Token == tokenID: // a retry of the same join
 		return nil
-	case found && !reissue && token != "":
+	case found && !reissue && tokenID != "":
 		return nameInUseError(id.Role, id.Name)
 	case found && !reissue:
 		return errcode.New(errcode.Exists,
@@ -146,9 +146,9 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 			"the identity of caller %s was already issued on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 	}
 	var tx records.Tx
-	tx.Check(service.KindRevoked, key.Name, 0)
-	tx.Put(key.Kind, key.Name, version, Issued{
-		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: token, Count: rec.Count + 1,
+	tx.RequireVersion(service.KindRevoked, key.Name, 0)
+	tx.Put(key.Kind, key.Name, version, IssuedIdentity{
+		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: tokenID, Count: rec.Count + 1,
 	})
 	err = tx.Commit(ctx, s.Store)
 	if store.AsConflict(err) != nil {
@@ -159,8 +159,8 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 }
 
 // List returns the records of issued and revoked identities.
-func (s *Service) List(ctx context.Context) ([]Issued, []Revocation, error) {
-	issued, err := records.List[Issued](ctx, s.Store, service.KindIdentity, "")
+func (s *Service) List(ctx context.Context) ([]IssuedIdentity, []Revocation, error) {
+	issued, err := records.List[IssuedIdentity](ctx, s.Store, service.KindIdentity, "")
 	if err != nil {
 		return nil, nil, err
 	}

@@ -51,16 +51,15 @@ func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.
 	}
 	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: role, Name: name}
 	reason = strings.ToValidUTF8(reason[:min(len(reason), maxReason)], "")
-	return id, s.RevokeWith(ctx, role, name, reason, func(w ...store.Write) error {
-		tx := records.Tx{Apply: store.Apply{Writes: w, Essential: true}}
+	return id, s.RevokeInTransaction(ctx, role, name, reason, func(w ...store.Write) error {
+		tx := records.Tx{Transaction: store.Transaction{Writes: w, Essential: true}}
 		return tx.Commit(ctx, s.Store)
 	})
 }
 
-// RevokeWith revokes an identity as part of the caller's transaction: commit must store the writes
-// passed to it. If the identity is already revoked, commit receives no writes, so that the original
-// revocation record is preserved.
-func (s *Service) RevokeWith(
+// RevokeInTransaction revokes an identity by passing the necessary writes to commit, which must store
+// them. If the identity is already revoked, commit receives no writes and the original record stays.
+func (s *Service) RevokeInTransaction(
 	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
 ) error {
 	key := revocationRecordKey(role, name)
@@ -114,18 +113,19 @@ func (s *Service) SyncRevocations(ctx context.Context) error {
 	return nil
 }
 
-// TrackEnforced records that peer, a gateway or relay, treats subjects ("ROLE/NAME") as revoked.
-// Until stop is called, [Service.Alerts] reports any that the control plane does not list as revoked.
-func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop func()) {
-	s.enforcers.Store(&subjects, peer)
-	return func() { s.enforcers.Delete(&subjects) }
+// TrackPeerRevocations records the identities ("ROLE/NAME") that a gateway or relay treats as
+// revoked. Until stop is called, [Service.Alerts] reports those missing from the control plane's own
+// list.
+func (s *Service) TrackPeerRevocations(peer identity.Peer, subjects []string) (stop func()) {
+	s.peerRevocations.Store(&subjects, peer)
+	return func() { s.peerRevocations.Delete(&subjects) }
 }
 
 // Alerts reports revocations that a connected gateway or relay enforces but the control plane lacks.
 // This happens when the control plane's whole data directory is restored from a backup.
 func (s *Service) Alerts() (alerts alert.List) {
 	const maxListed = 10
-	for subjects, peer := range s.enforcers.Range {
+	for subjects, peer := range s.peerRevocations.Range {
 		var lost []string
 		for _, subject := range *subjects.(*[]string) {
 			role, name, err := identity.ParseRevocable(subject)

@@ -41,8 +41,8 @@ func (s *Service) CreateToken(ctx context.Context, role identity.Role, name stri
 	return token, rec.ExpiresAt, tx.Commit(ctx, s.Store)
 }
 
-// CollectTokens deletes up to 100 tokens that expired more than a day ago.
-func (s *Service) CollectTokens(ctx context.Context) error {
+// DeleteExpiredTokens deletes up to 100 tokens that expired more than a day ago.
+func (s *Service) DeleteExpiredTokens(ctx context.Context) error {
 	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindToken})
 	if err != nil {
 		return err
@@ -98,10 +98,10 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	return cert, nil
 }
 
-// checkNameUnused returns an error if the name is in use. This stops the holder of a join token that
-// is not tied to a name from impersonating an existing cluster member.
+// checkNameUnused returns an error if the name is in use. This prevents a join token that allows any
+// name from being used to impersonate an existing host, gateway or client.
 func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name string) error {
-	// A restored store may lack the record of a join, so members and subscribers count too.
+	// A restored store may lack the record of a join, so check subscriptions and other records too.
 	if s.Subscribed(role, name) {
 		return nameInUseError(role, name)
 	}
@@ -149,7 +149,7 @@ var errTokenStore = errors.New("cannot access the token record")
 // tokenStore gives identity.Redeem access to token records.
 type tokenStore struct{ store store.Store }
 
-func (t tokenStore) Token(ctx context.Context, id string) (identity.TokenRecord, uint64, error) {
+func (t tokenStore) Token(ctx context.Context, id string) (rec identity.TokenRecord, version uint64, err error) {
 	rec, version, found, err := records.Get[identity.TokenRecord](ctx, t.store, service.KindToken, id)
 	if err != nil {
 		err = fmt.Errorf("%w: %w", errTokenStore, err)

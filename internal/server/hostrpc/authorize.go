@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// Signer issues and verifies tokens that prove that a host was told to run an instance.
+// Signer issues and verifies assignment tokens, which prove that a slot was assigned to a host.
 type Signer interface {
 	SignAssignment(payload []byte) (string, error)
 	VerifyAssignment(token string) ([]byte, error)
@@ -36,7 +36,7 @@ func connectsFrom(ctx context.Context, ip string) bool {
 	return err == nil && source == ip
 }
 
-// assignmentToken returns signed proof that host was told to run an instance, or "" without a Signer.
+// assignmentToken returns signed proof that a slot is assigned to host, or "" without a Signer.
 func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
 	if s.cfg.Signer == nil {
 		return "", nil
@@ -54,18 +54,18 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	return s.cfg.Signer.SignAssignment(payload)
 }
 
-// verifyReport checks the signed proof that the host was told to run each instance in r, and returns
-// one error, or nil, per instance. It is slow, so it must not run under the server's lock.
+// verifyReport checks the assignment token of each instance in r. It returns one entry per instance,
+// nil if the token is valid. It is slow, so it must not run under the server's lock.
 func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	errs := make([]error, len(r.GetInstances()))
 	if s.cfg.Signer == nil {
 		return errs
 	}
 	if r.GetFull() || len(r.GetRemoved()) > 0 {
-		clear(c.verified)
+		clear(c.verifiedTokens)
 	}
-	for i, in := range r.GetInstances() {
-		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceFromProto(in, fleet.Host{Name: c.name}))
+	for i, inst := range r.GetInstances() {
+		errs[i] = s.cachingVerifier(c).Authorize(inst.GetAssignmentToken(), instanceFromProto(inst, fleet.Host{Name: c.name}))
 	}
 	return errs
 }
@@ -73,39 +73,38 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 // cachingVerifier returns a token verifier that caches valid tokens on c to skip repeated checks.
 func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	return func(token string) ([]byte, error) {
-		if payload, ok := c.verified[token]; ok {
+		if payload, ok := c.verifiedTokens[token]; ok {
 			return payload, nil
 		}
 		payload, err := s.cfg.Signer.VerifyAssignment(token)
 		if err == nil {
-			c.verified[token] = payload
+			c.verifiedTokens[token] = payload
 		}
 		return payload, err
 	}
 }
 
-// acceptLocked reports whether to trust a host's report of an instance. It refuses if the instance's
-// token failed verification (verifyErr) or, when tokens are in use, if too many processes claim to be
-// the same replica. It adds refused instances to a.rejected, so that the controller can stop them.
-func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, verifyErr error) bool {
-	if verifyErr == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
-		verifyErr = errors.New("the slot has too many instances")
+// acceptInstanceLocked reports whether to trust a host's report of inst. tokenErr is the result of
+// verifying its token. Refused instances go in entry.rejected, so that the controller can stop them.
+func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tokenErr error) bool {
+	if tokenErr == nil && s.cfg.Signer != nil && entry.slotIsFull(inst) {
+		tokenErr = errors.New("the slot has too many instances")
 	}
-	first := len(a.rejected) == 0
-	a.forgetRejectedInstance(in.ID)
-	if verifyErr == nil {
+	first := len(entry.rejected) == 0
+	entry.forgetRejectedInstance(inst.ID)
+	if tokenErr == nil {
 		return true
 	}
-	if s.cfg.Rejected != nil {
-		s.cfg.Rejected(in.Host)
+	if s.cfg.OnRejectedInstance != nil {
+		s.cfg.OnRejectedInstance(inst.Host)
 	}
-	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.RevisionUID) + len(in.Slot)
-	if len(a.rejected) < maxRejected && size <= maxRejectedBytes {
-		a.rejected = append(a.rejected, fleet.Instance{
-			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, RevisionUID: in.RevisionUID, Slot: in.Slot,
+	size := len(inst.ID) + len(inst.Service) + len(inst.Revision) + len(inst.RevisionUID) + len(inst.Slot)
+	if len(entry.rejected) < maxRejected && size <= maxRejectedBytes {
+		entry.rejected = append(entry.rejected, fleet.Instance{
+			ID: inst.ID, Host: inst.Host, Service: inst.Service, Revision: inst.Revision, RevisionUID: inst.RevisionUID, Slot: inst.Slot,
 		})
 		if first {
-			s.log.Warn("rejected a host's report about an instance", "host", in.Host, "slot", in.Slot, "error", verifyErr)
+			s.log.Warn("rejected a host's report about an instance", "host", inst.Host, "slot", inst.Slot, "error", tokenErr)
 		}
 	}
 	return false
@@ -115,24 +114,23 @@ func (a *hostEntry) forgetRejectedInstance(id string) {
 	a.rejected = slices.DeleteFunc(a.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
-// slotIsFull reports whether accepting the instance would put too many running processes in its slot
-// (the host's assignment to run one replica).
-func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
+// slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
+func (a *hostEntry) slotIsFull(inst fleet.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
-		if id != in.ID && t.Slot == in.Slot && t.State != fleet.InstanceExited {
+		if id != inst.ID && t.Slot == inst.Slot && t.State != fleet.InstanceExited {
 			others++
 		}
 	}
-	return in.State != fleet.InstanceExited && others >= fleet.MaxProcessesPerSlot
+	return inst.State != fleet.InstanceExited && others >= fleet.MaxProcessesPerSlot
 }
 
-// logFilter drops log lines and errors that a host sends for instances it was never told to run.
+// logFilter drops log lines and errors that a host sends for instances not assigned to it.
 type logFilter struct {
-	server   *Server
-	host     string
-	verified fleet.Placement // what the last checked token allows the host to run
-	instance string          // ID of the instance that verified describes
+	server         *Server
+	host           string
+	lastPlacement  fleet.Placement // what the last checked token allows the host to run
+	lastInstanceID string          // the instance whose token was checked last
 }
 
 // apply removes from m the lines and errors that the host may not report for the service.
@@ -145,12 +143,12 @@ func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
 		m.Error = "" // an error ends the request for all hosts
 	}
 	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
-		if l.GetInstance() != f.instance {
-			f.instance = l.GetInstance()
+		if l.GetInstance() != f.lastInstanceID {
+			f.lastInstanceID = l.GetInstance()
 			// On error the placement is empty and matches no service.
-			f.verified, _ = fleet.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
+			f.lastPlacement, _ = fleet.TokenVerifier(signer.VerifyAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, f.lastInstanceID)
 		}
-		return f.verified.Service != serviceName || f.verified.Revision != l.GetRevision()
+		return f.lastPlacement.Service != serviceName || f.lastPlacement.Revision != l.GetRevision()
 	})
 }
 

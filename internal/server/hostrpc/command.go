@@ -52,7 +52,7 @@ func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service
 }
 
 // Release tells a host that is waiting to shut down that it may now exit.
-func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
+func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
 	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch:   wire.EpochProto(e),
 		Command: &pb.HostCommand_Release{Release: &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}},
@@ -120,8 +120,8 @@ func resultError(r *pb.CommandResult) error {
 	return errcode.New(code, "", "%s", r.GetError())
 }
 
-// SetGateways sends the gateway list to every connected host, and to those that connect later. e is
-// the leader's term. It has no effect once this replica has stopped being the leader.
+// SetGateways sends the gateway list to every connected host, and to those that connect later. It has
+// no effect once this replica has stopped being the leader.
 func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 	list := &pb.GatewayList{Epoch: wire.EpochProto(e)}
 	for _, g := range gs {
@@ -138,7 +138,7 @@ func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 			continue
 		}
 		select {
-		case a.conn.out <- gatewaysMessage(list):
+		case a.conn.sendQueue <- gatewaysMessage(list):
 		default:
 			// The host will get the list when it reconnects.
 			a.conn.close("the host is not reading its stream: send queue is full")

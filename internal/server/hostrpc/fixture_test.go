@@ -115,7 +115,7 @@ func newFixture(t *testing.T, artifacts map[string][]byte, edits ...func(*hostrp
 			defer p.mu.Unlock()
 			return p.admit(h, persisted)
 		},
-		Artifacts: func(_ context.Context, digest string) (io.ReadCloser, error) {
+		OpenArtifact: func(_ context.Context, digest string) (io.ReadCloser, error) {
 			b, ok := artifacts[digest]
 			if !ok {
 				return nil, errors.New("no such artifact")

@@ -16,15 +16,15 @@ import (
 
 // logRequest collects log lines from several hosts for one reader.
 type logRequest struct {
-	ctx   context.Context // the reader's context
-	id    string
-	query service.LogQuery
-	lines chan []service.LogLine
-	fail  chan error // capacity 1
+	ctx      context.Context // the reader's context
+	id       string
+	query    service.LogQuery
+	lines    chan []service.LogLine
+	firstErr chan error // capacity 1
 
 	mu       sync.Mutex
 	conns    map[string]*conn // hosts that have not finished, keyed by name
-	done     chan struct{}    // closed when all hosts have finished, unless following
+	done     chan struct{}    // closed when all hosts have finished, unless query.Follow is set
 	doneOnce sync.Once
 }
 
@@ -35,7 +35,7 @@ func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func([]servi
 	defer cancel()
 	req := &logRequest{
 		ctx: ctx, id: rand.Text(), query: q, lines: make(chan []service.LogLine, 16),
-		fail: make(chan error, 1), conns: map[string]*conn{}, done: make(chan struct{}),
+		firstErr: make(chan error, 1), conns: map[string]*conn{}, done: make(chan struct{}),
 	}
 	sent := s.startLogRequest(req)
 	defer func() {
@@ -52,18 +52,17 @@ func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func([]servi
 			if err := send(l); err != nil {
 				return err
 			}
-		case err := <-req.fail:
+		case err := <-req.firstErr:
 			return err
 		case <-req.done:
-			return req.flush(send)
+			return req.sendBufferedLines(send)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// flush sends the buffered lines.
-func (req *logRequest) flush(send func([]service.LogLine) error) error {
+func (req *logRequest) sendBufferedLines(send func([]service.LogLine) error) error {
 	for len(req.lines) > 0 {
 		if err := send(<-req.lines); err != nil {
 			return err
@@ -88,15 +87,15 @@ func (s *Server) startLogRequest(req *logRequest) (sent bool) {
 	return len(req.conns) > 0
 }
 
-// sendLocked sends the log request to the host on c, asking for the last tail lines of each instance
-// (-1 for none). It skips the host if the connection's send queue is full.
-func (req *logRequest) sendLocked(c *conn, tail int) {
+// sendLocked asks the host on c for logs, starting with tailLines existing lines per instance (-1 for
+// none). It skips the host if the connection's send queue is full.
+func (req *logRequest) sendLocked(c *conn, tailLines int) {
 	m := &pb.LogRequest{
-		Id: req.id, Service: req.query.Service, Instance: req.query.Instance, TailLines: int32(tail), Follow: req.query.Follow,
-		Revision: req.query.Revision, Retained: req.query.Retained,
+		Id: req.id, Service: req.query.Service, Instance: req.query.Instance, TailLines: int32(tailLines), Follow: req.query.Follow,
+		Revision: req.query.Revision, Retained: req.query.SavedLogRevisionUIDs,
 	}
 	select {
-	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: m}}:
+	case c.sendQueue <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: m}}:
 	default:
 		return
 	}
@@ -123,7 +122,7 @@ func (req *logRequest) addHost(c *conn) {
 // cancel asks the host on c to stop sending logs.
 func (req *logRequest) cancel(c *conn) {
 	select {
-	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogRequest{Id: req.id, Cancel: true}}}:
+	case c.sendQueue <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogRequest{Id: req.id, Cancel: true}}}:
 	case <-c.closed:
 	default: // the host's next send will fail anyway
 	}
@@ -190,7 +189,7 @@ func (s *Server) findLogRequest(id, host string) (*logRequest, *conn) {
 
 func (req *logRequest) abort(err error) {
 	select {
-	case req.fail <- err:
+	case req.firstErr <- err:
 	default: // only the first error is reported
 	}
 }

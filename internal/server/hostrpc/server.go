@@ -31,20 +31,20 @@ var (
 type Config struct {
 	// PeerName returns the authenticated name of the calling host. It is required.
 	PeerName func(ctx context.Context) (string, error)
-	// Admit decides whether a host may connect, given the highest epoch (leadership term) that it has
-	// persisted. It returns the leader's epoch, or an error to send to the host. It is required.
-	Admit func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error)
-	// Artifacts opens an artifact by digest. If it is nil, every fetch fails.
-	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
+	// Admit decides whether a host may connect. hostEpoch is the highest epoch that the host has saved.
+	// It returns the leader's epoch, or an error to send to the host. It is required.
+	Admit func(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) (view.Epoch, error)
+	// OpenArtifact opens an artifact by digest. If it is nil, every fetch fails.
+	OpenArtifact func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host
 	// is executing a Prepare command for that artifact. If it is nil, every download is allowed.
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
 	// Relays, if set, returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
-	// Signer proves which instances a host was told to run. If it is nil, all reports are trusted.
+	// Signer proves which slots were assigned to a host. If it is nil, all host reports are trusted.
 	Signer Signer
-	// Rejected, if set, is called for each rejected instance report.
-	Rejected func(host string)
+	// OnRejectedInstance, if set, is called when a host reports an instance that it may not run.
+	OnRejectedInstance func(host string)
 	// Logger may be nil.
 	Logger *slog.Logger
 }
@@ -61,7 +61,7 @@ type Server struct {
 	gateways       *pb.GatewayList        // nil until SetGateways
 	logRequests    map[string]*logRequest // keyed by request ID
 	stepDownReason string                 // empty while hosts are accepted
-	term           int                    // counts StepDown calls, to detect one while a host connects
+	stepDownCount  int                    // number of StepDown calls; detects a loss of leadership while a host connects
 }
 
 // New returns a Server with no hosts.
@@ -73,14 +73,13 @@ func New(cfg Config) *Server {
 // Register adds HostControlService to a gRPC server.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterHostControlServiceServer(r, s) }
 
-// StepDown is called when this replica stops being the leader. It closes all streams and log requests
-// with the given reason, and discards all host state. Until BecomeLeader is called, the server
-// rejects hosts, including those in the middle of connecting, and ignores SetGateways.
+// StepDown handles a loss of leadership. It closes all streams and log requests with the given
+// reason, and discards all host state. The server then rejects hosts until BecomeLeader is called.
 func (s *Server) StepDown(reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stepDownReason = reason
-	s.term++
+	s.stepDownCount++
 	for _, h := range s.hosts {
 		if h.conn != nil {
 			h.conn.close(reason)

@@ -24,35 +24,35 @@ type hostEntry struct {
 	host        fleet.Host
 	conn        *conn // nil while disconnected
 	lastSeen    time.Time
-	reported    bool // a full instance report has arrived on its latest stream
-	leaving     bool // it announced a shutdown on its latest stream
-	left        bool // it reported that all its instances have stopped
+	reported    bool // a full instance report has arrived on the latest stream
+	leaving     bool // the host announced a shutdown on the latest stream
+	left        bool // the host has shut down and stopped all its instances
 	capacity    *pb.HostCapacity
 	fullReports uint64                      // number of full instance reports received
 	instances   map[string]reportedInstance // keyed by instance ID
 	exited      map[string]time.Time        // when each exited instance was dropped, keyed by ID
 	rejected    []fleet.Instance            // reported instances that failed authorization
-	// snapshot caches instances and exited for [Snapshots]. Set it to nil when either changes.
-	snapshot *snapshot
+	// snapshot is the cache for [CachedLister]. Set it to nil when the instances or exited map changes.
+	snapshot *instanceSnapshot
 }
 
 // reportedInstance is an instance's state and the time of its report.
 type reportedInstance struct {
 	fleet.Instance
-	at time.Time
+	reportedAt time.Time
 }
 
-// addConn registers a new connection for a host, replacing any previous one. term is the value of
-// s.term when the host was admitted. If this replica has lost leadership since, it returns nil.
-func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, term int) *conn {
+// addConn registers a new connection for a host, replacing any previous one. stepDownCount comes from
+// admit. addConn returns nil if this replica has lost leadership since that call.
+func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if term != s.term {
+	if stepDownCount != s.stepDownCount {
 		return nil
 	}
 	c := &conn{
-		name: h.Name, ip: h.IP, verified: map[string][]byte{},
-		out: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
+		name: h.Name, ip: h.IP, verifiedTokens: map[string][]byte{},
+		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 	}
 	a := s.hosts[h.Name]
 	if a == nil {
@@ -65,7 +65,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, term int) *conn {
 	a.host, a.conn, a.lastSeen, a.reported = h, c, time.Now(), false
 	a.leaving, a.left, a.capacity = hello.GetLeaving(), false, hello.GetCapacity()
 	if s.gateways != nil {
-		c.out <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
+		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
 	}
 	for _, o := range s.logRequests {
 		o.addHost(c)
@@ -86,8 +86,7 @@ func (s *Server) removeConn(c *conn) {
 	}
 }
 
-// updateHost marks the host on c as just seen, and records its disk status or shutdown notice, if
-// any.
+// updateHost updates a host's last-seen time. It also records capacity and leaving, if not nil.
 func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.HostLeaving) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,7 +142,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	for _, exits := range []bool{true, false} {
 		for i, m := range r.GetInstances() {
 			in := instanceFromProto(m, a.host)
-			if (in.State == fleet.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
+			if (in.State == fleet.InstanceExited) == exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
 				a.instances[in.ID] = reportedInstance{in, now}
 			}
@@ -173,8 +172,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	}
 }
 
-// strandedCredits returns, for each disconnected gateway in list, how many of an instance's credits
-// (permits for one concurrent request) are reserved for it. It returns nil for an empty list.
+// strandedCredits sums the credits reserved for each disconnected gateway. It returns nil if none.
 func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	var out map[string]int
 	for _, a := range list {
@@ -186,18 +184,18 @@ func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	return out
 }
 
-// States returns every host that has connected, sorted by name. On reachable hosts, a live instance's
-// uptime (LiveFor) is extended to the present, because the host would have reported an exit at once.
-func (s *Server) States() []fleet.HostState { return s.list((*hostEntry).state) }
+// States returns every host that has connected, sorted by name. An instance's uptime (LiveFor) keeps
+// advancing between reports for as long as its host is reachable.
+func (s *Server) States() []fleet.HostState { return s.collectStates((*hostEntry).state) }
 
-// list returns the result of calling state for each host, sorted by host name.
-func (s *Server) list(state func(*hostEntry, time.Time) fleet.HostState) []fleet.HostState {
+// collectStates returns the result of stateOf for each host, sorted by host name.
+func (s *Server) collectStates(stateOf func(*hostEntry, time.Time) fleet.HostState) []fleet.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	out := make([]fleet.HostState, 0, len(s.hosts))
 	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
-		out = append(out, state(s.hosts[name], now))
+		out = append(out, stateOf(s.hosts[name], now))
 	}
 	return out
 }
@@ -223,7 +221,7 @@ func (a *hostEntry) state(now time.Time) fleet.HostState {
 	for _, t := range a.instances {
 		in := t.Instance
 		if in.State == fleet.InstanceLive {
-			in.LiveFor += max(until.Sub(t.at), 0)
+			in.LiveFor += max(until.Sub(t.reportedAt), 0)
 		}
 		st.Instances = append(st.Instances, in)
 	}
@@ -231,29 +229,28 @@ func (a *hostEntry) state(now time.Time) fleet.HostState {
 	return st
 }
 
-// Changed returns a channel that is closed when States next changes, other than by the passage of
-// time.
+// Changed returns a channel that is closed when a host's state next changes. Timers do not count.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
-// Snapshots is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
-type Snapshots struct{ server *Server }
+// CachedLister is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
+type CachedLister struct{ server *Server }
 
-// snapshot caches one host's instances and the IDs of those that recently exited.
-type snapshot struct {
+// instanceSnapshot caches one host's instances and the IDs of those that recently exited.
+type instanceSnapshot struct {
 	instances []fleet.Instance
 	exited    []string
 }
 
-// Snapshots returns a cached host lister for callers that poll often and do not need current uptimes.
-func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
+// CachedLister returns a host lister for callers that poll often and do not need current uptimes.
+func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
 
 // States returns every host's state, like [Server.States], but caches a host's instances until its
 // next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
-func (s Snapshots) States() []fleet.HostState {
-	return s.server.list(func(a *hostEntry, now time.Time) fleet.HostState {
+func (s CachedLister) States() []fleet.HostState {
+	return s.server.collectStates(func(a *hostEntry, now time.Time) fleet.HostState {
 		if a.snapshot == nil {
 			st := a.state(now)
-			a.snapshot = &snapshot{st.Instances, st.RecentlyExited}
+			a.snapshot = &instanceSnapshot{st.Instances, st.RecentlyExited}
 		}
 		st := a.summary(now)
 		st.Instances, st.RecentlyExited = a.snapshot.instances, a.snapshot.exited
@@ -262,4 +259,4 @@ func (s Snapshots) States() []fleet.HostState {
 }
 
 // Changed returns a channel that is closed when a host's state next changes.
-func (s Snapshots) Changed() <-chan struct{} { return s.server.Changed() }
+func (s CachedLister) Changed() <-chan struct{} { return s.server.Changed() }

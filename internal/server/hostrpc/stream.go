@@ -24,19 +24,19 @@ const (
 	sendQueueSize     = 64
 )
 
-type stream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
+type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
 
-// conn is one host's connection. Each has its own sending goroutine, so a stalled host delays no
+// conn is one host's connection. Each has its own sending goroutine, so hosts cannot block each
 // other.
 type conn struct {
 	name        string
-	out         chan *pb.AttachResponse
+	sendQueue   chan *pb.AttachResponse
 	closed      chan struct{}
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip       string            // IP address of the host's instances
-	verified map[string][]byte // cache of valid tokens' payloads; only the receiving goroutine uses it
+	ip             string            // IP address of the host's instances
+	verifiedTokens map[string][]byte // payloads by token; used only by the receiving goroutine
 
 	pending sync.Map // pendingCommand by command ID
 }
@@ -50,13 +50,13 @@ func (c *conn) close(reason string) {
 }
 
 // Attach admits a host, then sends it commands and receives its reports until it disconnects.
-func (s *Server) Attach(st stream) error {
+func (s *Server) Attach(st attachStream) error {
 	h, hello, err := s.receiveHello(st)
 	if err != nil {
 		return err
 	}
-	persisted := wire.Epoch(hello.GetEpoch())
-	epoch, term, err := s.admit(st.Context(), h, persisted)
+	hostEpoch := wire.Epoch(hello.GetEpoch())
+	epoch, stepDownCount, err := s.admit(st.Context(), h, hostEpoch)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, errcode.Unavailable) {
@@ -68,14 +68,14 @@ func (s *Server) Attach(st stream) error {
 	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}}}); err != nil {
 		return err
 	}
-	c := s.addConn(h, hello, term)
+	c := s.addConn(h, hello, stepDownCount)
 	if c == nil {
 		return st.Send(rejectionMessage("this replica is no longer the leader"))
 	}
 	defer s.removeConn(c)
 	received := make(chan error, 1)
-	go func() { received <- s.receive(st, c) }() // exits when this handler returns
-	return s.send(st, c, received)
+	go func() { received <- s.receiveLoop(st, c) }() // exits when this handler returns
+	return s.sendLoop(st, c, received)
 }
 
 func rejectionMessage(reason string) *pb.AttachResponse {
@@ -83,7 +83,7 @@ func rejectionMessage(reason string) *pb.AttachResponse {
 }
 
 // receiveHello reads a host's first message, and checks that the name in it matches its certificate.
-func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
+func (s *Server) receiveHello(st attachStream) (fleet.Host, *pb.HostHello, error) {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
 		return fleet.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
@@ -106,17 +106,17 @@ func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
 	return h, hello, errcode.ToGRPC(err)
 }
 
-// admit checks that a host may connect. persisted is the highest epoch (leadership term) that the
-// host has saved. It returns the leader's epoch, and the value of s.term to pass to addConn.
-func (s *Server) admit(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, int, error) {
+// admit checks that a host may connect. hostEpoch is the highest epoch that the host has saved. The
+// caller passes stepDownCount to addConn, which uses it to detect a loss of leadership in between.
+func (s *Server) admit(ctx context.Context, h fleet.Host, hostEpoch view.Epoch) (leaderEpoch view.Epoch, stepDownCount int, err error) {
 	s.mu.Lock()
-	reason, term := s.stepDownReason, s.term
+	reason, stepDownCount := s.stepDownReason, s.stepDownCount
 	s.mu.Unlock()
 	if reason != "" {
 		return view.Epoch{}, 0, errcode.New(errcode.Unavailable, "", "%s", reason)
 	}
-	epoch, err := s.cfg.Admit(ctx, h, persisted)
-	return epoch, term, err
+	leaderEpoch, err = s.cfg.Admit(ctx, h, hostEpoch)
+	return leaderEpoch, stepDownCount, err
 }
 
 func (s *Server) relayAddresses() []string {
@@ -126,18 +126,17 @@ func (s *Server) relayAddresses() []string {
 	return s.cfg.Relays()
 }
 
-// send writes queued messages and heartbeats to a host until c closes or received yields a read
-// error.
-func (s *Server) send(st stream, c *conn, received <-chan error) error {
+// sendLoop writes queued messages and heartbeats to a host until c closes or recvErr yields an error.
+func (s *Server) sendLoop(st attachStream, c *conn, recvErr <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for {
 		var m *pb.AttachResponse
 		select {
-		case m = <-c.out:
+		case m = <-c.sendQueue:
 		case <-heartbeat.C:
 			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relayAddresses()}}}
-		case err := <-received:
+		case err := <-recvErr:
 			return err
 		case <-c.closed:
 			if c.closeReason == "" {
@@ -151,8 +150,8 @@ func (s *Server) send(st stream, c *conn, received <-chan error) error {
 	}
 }
 
-// receive applies a host's reports, command results and heartbeats until the stream fails.
-func (s *Server) receive(st stream, c *conn) error {
+// receiveLoop applies a host's reports, command results and heartbeats until the stream fails.
+func (s *Server) receiveLoop(st attachStream, c *conn) error {
 	for {
 		m, err := st.Recv()
 		if err != nil {
@@ -178,7 +177,7 @@ func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
 	default:
 	}
 	select {
-	case c.out <- m:
+	case c.sendQueue <- m:
 		return nil
 	case <-c.closed:
 		return unreachableError(c.name, ErrNotConnected)
@@ -189,13 +188,13 @@ func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
 
 // FetchArtifact streams an artifact to an authorized host.
 func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreamingServer[pb.FetchArtifactResponse]) error {
-	if s.cfg.Artifacts == nil {
+	if s.cfg.OpenArtifact == nil {
 		return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "cannot find artifact %q: no artifact store is configured", r.GetDigest()))
 	}
 	if err := s.authorizeArtifact(st.Context(), r.GetDigest()); err != nil {
 		return errcode.ToGRPC(err)
 	}
-	body, err := s.cfg.Artifacts(st.Context(), r.GetDigest())
+	body, err := s.cfg.OpenArtifact(st.Context(), r.GetDigest())
 	if err != nil {
 		return errcode.ToGRPC(err)
 	}
@@ -217,8 +216,7 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 	}
 }
 
-// authorizeArtifact returns an error unless the calling host may download the artifact. A host that
-// is being asked to prepare it always may, since the store does not yet show that the host needs it.
+// authorizeArtifact returns an error unless the calling host may download the artifact.
 func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if s.cfg.AuthorizeArtifact == nil {
 		return nil
@@ -227,6 +225,7 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
+	// During a Prepare command, the store does not yet show that the host needs the artifact.
 	if c := s.hostConn(host); c != nil {
 		for _, pending := range c.pending.Range {
 			if digest != "" && pending.(pendingCommand).artifact == digest {

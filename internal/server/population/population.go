@@ -21,20 +21,20 @@ const (
 	recordInterval = 2 * time.Second
 )
 
-var key = store.Key{Kind: service.KindPopulation, Name: "subscribers"}
+var subscriberCountKey = store.Key{Kind: service.KindSubscriberCount, Name: "subscribers"}
 
-// Counts is the stored number of clients subscribed to endpoint updates, in total and per service.
-type Counts struct {
+// SubscriberCounts is the stored number of clients subscribed to endpoint updates, in total and per service.
+type SubscriberCounts struct {
 	Subscribers int `json:"subscribers"`
-	// Services is the number of subscribers that the next leader must wait for, by service.
-	Services map[string]int `json:"services,omitempty"`
+	// ByService holds the number of subscribers that the next leader expects to reconnect.
+	ByService map[string]int `json:"services,omitempty"`
 }
 
 // Load returns the stored counts, or the zero value if they are missing or unreadable.
-func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts Counts) {
+func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts SubscriberCounts) {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
-	d, err := s.Get(ctx, key)
+	d, err := s.Get(ctx, subscriberCountKey)
 	if err == nil {
 		err = json.Unmarshal(d.Body, &counts)
 	}
@@ -46,29 +46,29 @@ func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts Counts) 
 
 // Recorder periodically stores the subscriber counts while this replica is the leader.
 type Recorder struct {
-	Subscribers func() int            // current total
-	Services    func() map[string]int // current subscribers, keyed by service
-	Commit      func(context.Context, []store.Write) error
-	Floor       admission.Floor // minimum rate at which subscribers are admitted
-	Log         *slog.Logger
+	Subscribers          func() int            // current total
+	SubscribersByService func() map[string]int // current subscribers, keyed by service
+	Commit               func(context.Context, []store.Write) error
+	Floor                admission.MinLimit // minimum rate at which subscribers are admitted
+	Log                  *slog.Logger
 }
 
-// Run saves the subscriber counts until ctx is done. stored holds the counts saved so far. It writes
-// only if a service's count changed, or the total changed enough to move the reconnection limit by
-// 5%.
-func (r Recorder) Run(ctx context.Context, stored Counts) {
+// Run saves the subscriber counts on significant changes until ctx is done. lastSaved comes from
+// Load.
+func (r Recorder) Run(ctx context.Context, lastSaved SubscriberCounts) {
 	for retry.Sleep(ctx, recordInterval) {
-		now := Counts{Subscribers: r.Subscribers(), Services: r.Services()}
-		limit := r.Floor.Limit(stored.Subscribers)
-		change := r.Floor.Limit(now.Subscribers) - limit
-		if maps.Equal(now.Services, stored.Services) && 20*max(change, -change) < limit {
+		now := SubscriberCounts{Subscribers: r.Subscribers(), ByService: r.SubscribersByService()}
+		limit := r.Floor.RegionLimit(lastSaved.Subscribers)
+		change := r.Floor.RegionLimit(now.Subscribers) - limit
+		// Write only if a service's count changed, or the reconnection limit moved by at least 5%.
+		if maps.Equal(now.ByService, lastSaved.ByService) && 20*max(change, -change) < limit {
 			continue
 		}
 		body, _ := json.Marshal(now) // cannot fail for this type
-		if err := r.Commit(ctx, []store.Write{{Key: key, Unconditional: true, Body: body}}); err != nil {
+		if err := r.Commit(ctx, []store.Write{{Key: subscriberCountKey, Unconditional: true, Body: body}}); err != nil {
 			r.Log.Warn("cannot store the number of connected clients", "error", err)
 			continue
 		}
-		stored = now
+		lastSaved = now
 	}
 }

@@ -21,10 +21,10 @@ func TestRecorder_StoresOnlySignificantChanges(t *testing.T) {
 			defer cancel()
 			writes := 0
 			Recorder{
-				Subscribers: func() int { return c.subscribers },
-				Services:    func() map[string]int { return map[string]int{"web": c.web} },
-				Commit:      func(context.Context, []store.Write) error { writes++; return nil },
-			}.Run(ctx, Counts{Subscribers: 100_000, Services: map[string]int{"web": 1}})
+				Subscribers:          func() int { return c.subscribers },
+				SubscribersByService: func() map[string]int { return map[string]int{"web": c.web} },
+				Commit:               func(context.Context, []store.Write) error { writes++; return nil },
+			}.Run(ctx, SubscriberCounts{Subscribers: 100_000, ByService: map[string]int{"web": 1}})
 			if writes != c.writes {
 				t.Errorf("%s: %d writes, want %d", name, writes, c.writes)
 			}

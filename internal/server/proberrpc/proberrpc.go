@@ -18,8 +18,8 @@ type Stream struct{ *scheduler.ProberStream }
 // Updates returns the messages that are waiting to be sent to the prober.
 func (s Stream) Updates() (out []*pb.ProbeResponse) {
 	n := s.ProberStream.NextUpdate()
-	if n.Assignment {
-		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
+	if n.TargetsChanged {
+		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.AssignmentVersion, Full: n.Full, Dropped: n.RemovedTargets}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
 				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
@@ -46,9 +46,8 @@ func (s Stream) Receive(m *pb.ProbeBatch) bool {
 	return s.ProberStream.Submit(m.GetSequence(), samples)
 }
 
-// resultFromProto converts a probe result. An unknown one becomes a value that the scheduler
-// discards.
-func resultFromProto(r pb.ProbeResult) eligibility.Result {
+// resultFromProto converts a probe result. The scheduler discards the value for an unknown one.
+func resultFromProto(r pb.ProbeResult) eligibility.ProbeResult {
 	switch r {
 	case pb.ProbeResult_PROBE_RESULT_GOOD:
 		return eligibility.Good

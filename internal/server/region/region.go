@@ -13,33 +13,33 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-var key = store.Key{Kind: "leader", Name: "region"}
+var regionKey = store.Key{Kind: "leader", Name: "region"}
 
-type record struct {
+type regionRecord struct {
 	Name string `json:"name"`
 }
 
-// Ensure returns the cluster's region, and records the requested one if the cluster is new. An
-// empty request accepts the recorded region; any other request must match it.
-func Ensure(ctx context.Context, s store.Store, requested string) (string, error) {
-	doc, err := s.Get(ctx, key)
+// Ensure returns the cluster's region. A new cluster stores requestedName as its region. In an
+// existing cluster, requestedName must be empty or match the stored name.
+func Ensure(ctx context.Context, s store.Store, requestedName string) (string, error) {
+	doc, err := s.Get(ctx, regionKey)
 	if errors.Is(err, store.ErrNotFound) {
-		doc.Body, _ = json.Marshal(record{requested}) // cannot fail
-		_, err = s.Apply(ctx, store.Apply{ID: rand.Text(), Writes: []store.Write{{Key: key, Body: doc.Body}}})
+		doc.Body, _ = json.Marshal(regionRecord{requestedName}) // cannot fail
+		_, err = s.Apply(ctx, store.Transaction{ID: rand.Text(), Writes: []store.Write{{Key: regionKey, Body: doc.Body}}})
 		if conflict := store.AsConflict(err); conflict != nil { // another replica was first
 			doc, err = conflict.Current, nil
 		}
 	}
-	var r record
+	var r regionRecord
 	if err == nil {
 		err = json.Unmarshal(doc.Body, &r)
 	}
 	if err != nil {
 		return "", fmt.Errorf("cannot determine the cluster's region: %w", err)
 	}
-	if requested != "" && requested != r.Name {
+	if requestedName != "" && requestedName != r.Name {
 		return "", errcode.New(errcode.Invalid, "omit --region, or create a new cluster for the other region",
-			"cannot change the region from %q to %q: it is fixed when the cluster first starts", r.Name, requested)
+			"cannot change the region from %q to %q: it is fixed when the cluster first starts", r.Name, requestedName)
 	}
 	return r.Name, nil
 }

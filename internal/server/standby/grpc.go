@@ -49,12 +49,11 @@ func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveReques
 
 type unaryHandler[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
-// serveOrForward handles m with local if this replica is the leader, or else forwards m to the
-// leader.
-func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local unaryHandler[Req, Resp]) (*Resp, error) {
+// serveOrForward passes m to localHandler on the leader. On a standby it forwards m to the leader.
+func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, localHandler unaryHandler[Req, Resp]) (*Resp, error) {
 	req := connect.NewRequest(m)
 	if !w.cfg.IsStandby() {
-		resp, err := local(ctx, req)
+		resp, err := localHandler(ctx, req)
 		if err != nil {
 			return nil, errcode.ToGRPC(api.WithErrorCode(err))
 		}
@@ -62,7 +61,7 @@ func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local 
 	}
 	leader := w.cfg.Leader()
 	if leader.Address == "" {
-		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", Describe(leader)))
+		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", DescribeLeader(leader)))
 	}
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()

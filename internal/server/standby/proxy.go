@@ -29,8 +29,8 @@ type Config struct {
 	TLS       func() *tls.Config // returns a new client configuration with this replica's identity
 }
 
-// Proxy forwards API requests from a standby replica to the leader, on behalf of the authenticated
-// caller, if they need the leader's in-memory state. Other requests are served locally.
+// Proxy lets a standby replica forward the API requests that need the leader's in-memory state.
+// Forwarded requests keep the original caller's identity.
 type Proxy struct {
 	cfg         Config
 	transport   *http.Transport
@@ -101,18 +101,18 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 }
 
-// Wrap returns a handler that serves requests with local. While this replica is not the leader, the
-// handler instead forwards the requests that only the leader can answer.
-func (w *Proxy) Wrap(local http.Handler) http.Handler {
+// Wrap returns a handler that forwards leader-only requests while this replica is a standby. It
+// passes all other requests to localHandler.
+func (w *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
 		if !leaderOnly || !w.cfg.IsStandby() {
-			local.ServeHTTP(rw, r)
+			localHandler.ServeHTTP(rw, r)
 			return
 		}
 		leader := w.cfg.Leader()
 		if leader.Address == "" || r.Header.Get(forwardedHeader) != "" {
-			w.fail(rw, r, errors.New(Describe(leader)))
+			w.writeLeaderRequiredError(rw, r, errors.New(DescribeLeader(leader)))
 			return
 		}
 		if !streaming {
@@ -133,13 +133,12 @@ func (w *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 		},
 		Transport: w.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {
-			w.fail(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
+			w.writeLeaderRequiredError(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
 		},
 	}
 }
 
-// fail responds with an Unavailable error that says that the request needs the leader.
-func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, cause error) {
+func (w *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Request, cause error) {
 	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, rollout history and events still work",
 		"this request requires the leader: %w", cause)
 	// The write fails only if the client has disconnected.

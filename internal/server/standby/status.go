@@ -18,8 +18,8 @@ import (
 // down. The leader renews the lease, and standbys read it, every second.
 const maxLeaseAge = 3 * time.Second
 
-// Describe explains, for users, which replica a standby considers the leader.
-func Describe(l leader.Info) string {
+// DescribeLeader returns a message for users that names the leader known to this standby.
+func DescribeLeader(l leader.Info) string {
 	switch {
 	case l.Holder == "":
 		return "this replica is a standby, and no leader is known"
@@ -29,8 +29,7 @@ func Describe(l leader.Info) string {
 	return fmt.Sprintf("this replica is a standby; the leader is %s at %s", l.Holder, l.Address)
 }
 
-// Ready returns nil if this replica is the leader, knows of a live leader, or is simulating an
-// outage.
+// Ready returns nil if this replica is the leader, knows of a live leader, or is running a drill.
 func Ready(election *leader.Elector) error {
 	other := election.Leader()
 	switch {
@@ -42,19 +41,19 @@ func Ready(election *leader.Elector) error {
 	return errors.New("this replica is a standby, and no leader is known")
 }
 
-// Gateways lists the cluster's gateways: from memory on the leader, and from the store on a standby.
-type Gateways struct {
-	Leading func() bool
-	Live    func() []routing.GatewayState
-	Store   store.Store
-	Log     *slog.Logger
+// GatewayLister lists the cluster's gateways: from memory on the leader, and from the store on a standby.
+type GatewayLister struct {
+	Leading    func() bool
+	LiveStates func() []routing.GatewayState
+	Store      store.Store
+	Log        *slog.Logger
 }
 
 // States returns each gateway's live state if this replica is the leader. Otherwise it reads the
 // gateways from the store and reports them as disconnected.
-func (g Gateways) States() []routing.GatewayState {
+func (g GatewayLister) States() []routing.GatewayState {
 	if g.Leading() {
-		return g.Live()
+		return g.LiveStates()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()

@@ -30,9 +30,9 @@ func (l Reader) Alerts() []alert.Alert {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !l.Leading() {
 		info := l.Leader()
-		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.Describe(info), Details: map[string]string{"leader": info.Holder}})
+		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}})
 	}
-	if disk, ok := l.Store.(interface{ Full() bool }); ok && disk.Full() {
+	if disk, ok := l.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
 		out.Add("StoreFull", "The store's disk is full. Only deletions and route rollbacks are accepted until you free space.")
 	}
 	if st, ok := l.Store.(interface{ Health() error }); ok {

@@ -37,13 +37,13 @@ func newClients(w *cluster) *clients {
 	return &clients{Caller: w.caller, w: w, started: time.Now(), waitingSince: map[string]time.Time{}, all: []*picker{{name: "quick", delay: 100 * time.Millisecond}, {name: "slow", delay: 3 * time.Second}}}
 }
 
-// Withdrawn records a violation if a client can still pick the instance, unless the stop has already
+// OnWithdraw records a violation if a client can still pick the instance, unless the stop has already
 // waited the maximum time for a view to be published.
-func (c *clients) Withdrawn(instance string) {
-	c.Caller.Withdrawn(instance)
+func (c *clients) OnWithdraw(instance string) {
+	c.Caller.OnWithdraw(instance)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if since, waits := c.waitingSince[instance]; waits && time.Since(since) >= slo.MaxBatchWindow+routing.Grace {
+	if since, waits := c.waitingSince[instance]; waits && time.Since(since) >= slo.MaxBatchWindow+routing.AckGracePeriod {
 		return
 	}
 	for _, p := range c.all {
@@ -71,8 +71,8 @@ type waitRecorder struct {
 	c *clients
 }
 
-func (a waitRecorder) MayPick(service string, instances []string) routing.StaleCallers {
-	p := a.Engine.MayPick(service, instances)
+func (a waitRecorder) StaleCallers(service string, instances []string) routing.StaleCallers {
+	p := a.Engine.StaleCallers(service, instances)
 	a.c.mu.Lock()
 	defer a.c.mu.Unlock()
 	for _, id := range instances {
@@ -89,7 +89,7 @@ func (a waitRecorder) MayPick(service string, instances []string) routing.StaleC
 type publisher struct {
 	c       *clients
 	started time.Time
-	recent  []routing.Published // oldest first
+	recent  []routing.PublishedView // oldest first
 	closed  bool
 }
 
@@ -98,7 +98,7 @@ var _ engine.Publisher = (*publisher)(nil)
 // reconnectDelay is how long clients take to connect to a new controller.
 const reconnectDelay = 2 * time.Second
 
-func (b *publisher) Begin(view.Epoch) {
+func (b *publisher) BeginTerm(view.Epoch) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	if b.started.IsZero() {
@@ -112,7 +112,7 @@ func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	if b.closed || v.Name != name {
 		return
 	}
-	b.recent = append(b.recent, routing.Published{View: v, At: time.Since(b.c.started)})
+	b.recent = append(b.recent, routing.PublishedView{View: v, At: time.Since(b.c.started)})
 	for _, p := range b.c.all {
 		time.AfterFunc(max(p.delay, reconnectDelay-time.Since(b.started)), func() { b.c.deliver(p, v) })
 	}
@@ -121,7 +121,7 @@ func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 func (b *publisher) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
-	newestFirst := func(yield func(routing.Published) bool) {
+	newestFirst := func(yield func(routing.PublishedView) bool) {
 		for _, r := range slices.Backward(b.recent) {
 			if !yield(r) {
 				return
@@ -129,7 +129,7 @@ func (b *publisher) StaleCallers(_ string, instances []string) (out routing.Stal
 		}
 	}
 	since, found := routing.FirstViewWithout(newestFirst, instances)
-	switch left := since.At + routing.Grace - time.Since(b.c.started); {
+	switch left := since.At + routing.AckGracePeriod - time.Since(b.c.started); {
 	case time.Since(b.started) < reconnectDelay:
 		out.Reason = "clients that have not reconnected"
 	case len(b.recent) == 0 && b.c.all[0].cached != nil:
@@ -139,7 +139,7 @@ func (b *publisher) StaleCallers(_ string, instances []string) (out routing.Stal
 		out.Reason = "a view that still includes the instance"
 	case left <= 0:
 	default:
-		out.Remaining = left
+		out.RemainingWait = left
 		for _, p := range b.c.all {
 			if received := p.cached.Received(); received == nil || received.Version.Compare(since.View.Version) == view.Older {
 				out.Add(1, func() string { return p.name })
@@ -149,7 +149,7 @@ func (b *publisher) StaleCallers(_ string, instances []string) (out routing.Stal
 	return out
 }
 
-func (b *publisher) End() {
+func (b *publisher) EndTerm() {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	b.closed = true
@@ -161,6 +161,6 @@ func (b *publisher) Forget(string) {
 	b.recent = nil
 }
 
-func (b *publisher) Load() slo.Load                      { return slo.Load{} }
-func (b *publisher) SetShedding(time.Duration, string)   {}
-func (b *publisher) MissedObjectives() map[string]string { return nil }
+func (b *publisher) SampleLoad() slo.Load                        { return slo.Load{} }
+func (b *publisher) SetShedding(time.Duration, string)           {}
+func (b *publisher) SlowPropagationByService() map[string]string { return nil }

@@ -48,7 +48,7 @@ type cluster struct {
 	gateways     *gatewaytest.Sim
 	caller       *gatewaytest.Caller // sends requests through gateways
 	clients      *clients            // pick instances from views
-	points       *crashpoints.Points
+	points       *crashpoints.PlanInjector
 	writes       int
 	restartDelay time.Duration // from a crash until the next controller starts
 	starts       int
@@ -93,14 +93,14 @@ type replica struct {
 }
 
 // newCluster returns a cluster with its first controller started. The caller must close it.
-func newCluster(t *testing.T, s store.Store, points *crashpoints.Points, o operation) *cluster {
+func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o operation) *cluster {
 	w := &cluster{
 		t: t, store: s, points: points, discovery: o.discovery, log: &syncBuffer{}, closed: make(chan struct{}),
 		hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
-		Service: name, Wait: time.Second, Exclusive: o.exclusive, Unserved: func() bool { return o.unserved },
+		Service: name, MaxQueueWait: time.Second, Exclusive: o.exclusive, DowntimeAllowed: func() bool { return o.unserved },
 		OnViolation: func(desc string) { fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), desc) },
 	})
 	w.clients = newClients(w)
@@ -152,14 +152,14 @@ func (w *cluster) start() {
 		views := &publisher{c: w.clients}
 		eng := engine.New(engine.Config{Store: w.store, Bucket: unavailableBucket{}, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts}}
-		}, Views: views, Acks: views})
+		}, Publisher: views, Acks: views})
 		cfg.Callers, cfg.Verdicts, runEngine = waitRecorder{eng, w.clients}, engineVerdicts{eng}, func(ctx context.Context, t *leader.Term) { eng.Run(ctx, t, l.State()) }
 	}
 	peer := func(ctx context.Context, l *leader.Term) {
 		w.hosts.AnnounceLeader(l.Epoch())
 		runEngine(ctx, l)
 	}
-	l.Elector = leader.New(leader.Config{Store: docs, Name: fmt.Sprintf("c%d", w.starts), LockIsLease: true, Logger: cfg.Logger})
+	l.Elector = leader.New(leader.Config{Store: docs, Name: fmt.Sprintf("c%d", w.starts), ExclusiveStore: true, Logger: cfg.Logger})
 	l.Controller = controller.New(l.Elector, cfg)
 	close(done)
 	go func() {
@@ -228,7 +228,7 @@ func (w *cluster) editDesired(edit func(d *service.Desired)) {
 		w.t.Fatal(err)
 	}
 	w.writes++
-	_, err = w.store.Apply(w.t.Context(), store.Apply{ID: fmt.Sprintf("test-%d", w.writes), Writes: []store.Write{{Key: k, Expect: doc.Version, Body: body}}})
+	_, err = w.store.Apply(w.t.Context(), store.Transaction{ID: fmt.Sprintf("test-%d", w.writes), Writes: []store.Write{{Key: k, Expect: doc.Version, Body: body}}})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func (w *cluster) snapshot() snapshot {
 			f.sagas = append(f.sagas, r)
 		}
 		switch d.Kind {
-		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindHandles:
+		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindIDReservation:
 		case history.KindTransition: // remains until it is archived to the bucket
 		default:
 			f.remaining++
@@ -324,9 +324,9 @@ func (w *cluster) dump() string {
 	for _, i := range w.hosts.Running() {
 		fmt.Fprintf(&b, "running %+v\n", i)
 	}
-	for _, p := range w.points.Seen() {
+	for _, p := range w.points.RecordedCalls() {
 		fmt.Fprintln(&b, "point", p.Name())
 	}
-	fmt.Fprintf(&b, "hit: %q\nneeds operator: %q\n%s", w.points.Hit(), w.current.NeedsOperator(name), w.log)
+	fmt.Fprintf(&b, "hit: %q\nneeds operator: %q\n%s", w.points.InjectedFaults(), w.current.NeedsOperator(name), w.log)
 	return b.String()
 }

@@ -58,7 +58,7 @@ func parseCase(t *testing.T, id string) testCase {
 			at, fault, ok := strings.Cut(s, " = ")
 			var point crashpoints.Point
 			processAndCall, n, _ := cutLast(at, "#")
-			_, err := fmt.Sscanf(n, "%d", &point.N)
+			_, err := fmt.Sscanf(n, "%d", &point.Occurrence)
 			process, call, found := strings.Cut(processAndCall, ":")
 			if _, bad := fmt.Sscanf(process, "%d", &point.Process); bad != nil || err != nil || !ok || !found {
 				t.Fatalf("invalid point and fault %q", s)
@@ -116,7 +116,7 @@ func run(t *testing.T, p testCase, open func(t *testing.T) store.Store) (res res
 			w.wantStable(p, "after the follow-up", p.op.wantFinal)
 		}
 		points.Stop()
-		res = result{seen: points.Seen(), hit: len(points.Hit())}
+		res = result{seen: points.RecordedCalls(), hit: len(points.InjectedFaults())}
 	})
 	return res
 }
@@ -133,7 +133,7 @@ func (w *cluster) wantStable(p testCase, desc string, e expected) {
 			problem = "the state did not persist: " + problem
 		}
 	}
-	if answered := w.caller.Answered(); problem == "" && !e.failed && len(answered) < len(e.traffic) {
+	if answered := w.caller.ResponseCounts(); problem == "" && !e.failed && len(answered) < len(e.traffic) {
 		problem = fmt.Sprintf("too few revisions served requests: %v", answered)
 	}
 	if problem == "" {

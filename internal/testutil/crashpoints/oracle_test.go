@@ -142,7 +142,7 @@ type checkedStore struct {
 	w *cluster
 }
 
-func (a *checkedStore) Apply(ctx context.Context, x store.Apply) (store.Result, error) {
+func (a *checkedStore) Apply(ctx context.Context, x store.Transaction) (store.Result, error) {
 	res, err := a.Store.Apply(ctx, x)
 	if err != nil || res.Repeated {
 		return res, err
@@ -175,10 +175,10 @@ func (w *cluster) checkAgreement(ctx context.Context) string {
 		}
 	}
 	primary := service.Primary(c.Traffic)
-	if primary == "" || p.Plan.Deleted {
+	if primary == "" || p.Current.Deleted {
 		return ""
 	}
-	plans := map[string]routetable.Route{"the store": p.Plan}
+	plans := map[string]routetable.Route{"the store": p.Current}
 	for _, g := range []string{"g1", "g2"} {
 		if t := w.gateways.Gateway(g).Table(); t != nil && !w.partitioned && !w.misreported[g] {
 			plans["gateway "+g], _ = t.Route(name)
@@ -186,7 +186,7 @@ func (w *cluster) checkAgreement(ctx context.Context) string {
 	}
 	for source, r := range plans {
 		if len(r.Splits) == 0 || r.Splits[0].Revision != primary || r.Splits[0].Hold {
-			return fmt.Sprintf("%s has %s, the catalog %s", source, service.PlanText(r), c.Serving())
+			return fmt.Sprintf("%s has %s, the catalog %s", source, service.RouteText(r), c.TrafficSummary())
 		}
 	}
 	return ""
@@ -214,7 +214,7 @@ func (w *cluster) checkState(e expected) string {
 			return problem
 		}
 	}
-	if problem := w.caller.Overdue(); problem != "" {
+	if problem := w.caller.DescribeOverdue(); problem != "" {
 		return problem
 	}
 	return w.current.NeedsOperator(name)
@@ -257,7 +257,7 @@ func (w *cluster) checkRecords(f snapshot, e expected) string {
 
 func (w *cluster) checkRoutes(f snapshot, e expected) string {
 	got := map[string]int{}
-	for _, s := range f.routes.Plan.Splits {
+	for _, s := range f.routes.Current.Splits {
 		if s.Hold {
 			return "the published routes still queue requests"
 		}
@@ -270,8 +270,8 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 	}
 	for _, g := range e.reachableGateways() {
 		route, _ := w.gateways.Gateway(g).Table().Route(name)
-		if !routetable.SamePlan(route, f.routes.Plan) {
-			return fmt.Sprintf("gateway %s has routes %s, want %s", g, service.PlanText(route), service.PlanText(f.routes.Plan))
+		if !routetable.SameRouting(route, f.routes.Current) {
+			return fmt.Sprintf("gateway %s has routes %s, want %s", g, service.RouteText(route), service.RouteText(f.routes.Current))
 		}
 	}
 	return ""

@@ -1,6 +1,6 @@
 // Package crashpoints injects crashes, errors and delays into a controller's calls to the store,
 // hosts and gateways. Each call is a [Point] with a deterministic name, so a failing case can be
-// rerun. Only tests and daemons built with the crashpoints tag (see [Rules]) import this package.
+// rerun. Only tests and daemons built with the crashpoints tag (see [RuleInjector]) import this package.
 package crashpoints
 
 import (
@@ -29,18 +29,18 @@ const (
 	Unknown Fault = "unknown outcome"
 	// Twice makes the call twice.
 	Twice Fault = "duplicated"
-	// Late delays the call by [Delay]. A store call blocks that long, while a host command times out.
-	// Commands for the same slot (replica) stay in order, as on a stream.
+	// Late delays the call by [LateDelay]. A store call blocks that long, while a host command times
+	// out. Commands for the same slot stay in order.
 	Late Fault = "late"
 	// Reordered delays a host command and lets later commands for the same slot overtake it.
 	Reordered Fault = "late and out of order"
-	// Swapped delivers a report and then the previous one.
+	// Swapped delivers a host's or gateway's new report, and then its previous one.
 	Swapped Fault = "out of order"
 )
 
-// Delay is the duration of a Late fault. It exceeds the garbage collection grace period, the route
+// LateDelay is the duration of a Late fault. It exceeds the garbage collection grace period, the route
 // publication timeout and a host's lease.
-const Delay = 65 * time.Second
+const LateDelay = 65 * time.Second
 
 // Errors that a controller's store, host and gateway calls return when a fault is injected.
 var (
@@ -48,59 +48,59 @@ var (
 	ErrInjected = errors.New("injected failure")
 )
 
-// Point is a place where a fault can be injected: the Nth time one controller process makes Call.
+// Point is a place where a fault can be injected: one occurrence of a call by a controller process.
 type Point struct {
-	// Process numbers the controller processes. Process 0 received the original request.
-	Process int
-	Call    string
-	N       int
+	// Process is 0 for the controller's first run, and increases with each restart.
+	Process    int
+	Call       string
+	Occurrence int
 	// Faults lists the faults that apply to this call.
 	Faults []Fault
 }
 
 // Name returns an identifier that is stable across runs.
-func (p Point) Name() string { return fmt.Sprintf("%d:%s#%d", p.Process, p.Call, p.N) }
+func (p Point) Name() string { return fmt.Sprintf("%d:%s#%d", p.Process, p.Call, p.Occurrence) }
 
 // Plan says which fault to inject at which call, keyed by [Point.Name]. Each is injected once.
 type Plan map[string]Fault
 
-// Points records the calls of successive controller processes and injects the faults in a Plan. It is
-// safe for concurrent use.
-type Points struct {
-	mu      sync.Mutex
-	active  bool
-	plan    Plan
-	process int            // number of the current controller process
-	count   map[string]int // occurrences of each call in the current process
-	seen    []Point
-	hit     []string      // point name and fault of each injection
-	closed  chan struct{} // closed by Close
+// PlanInjector injects the faults in a Plan into a controller's calls, and records every call across
+// restarts of the controller. It is safe for concurrent use.
+type PlanInjector struct {
+	mu       sync.Mutex
+	active   bool
+	plan     Plan
+	process  int            // number of the current controller process
+	count    map[string]int // occurrences of each call in the current process
+	calls    []Point
+	injected []string      // point name and fault of each injection
+	closed   chan struct{} // closed by Close
 }
 
-// New returns a call recorder that injects the faults in plan. It is inactive until Start.
-func New(plan Plan) *Points {
-	return &Points{plan: plan, count: map[string]int{}, closed: make(chan struct{})}
+// New returns an injector for the faults in plan. It is inactive until Start.
+func New(plan Plan) *PlanInjector {
+	return &PlanInjector{plan: plan, count: map[string]int{}, closed: make(chan struct{})}
 }
 
 // Start enables recording and fault injection.
-func (p *Points) Start() {
+func (p *PlanInjector) Start() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.active = true
 }
 
 // Stop disables recording and fault injection.
-func (p *Points) Stop() {
+func (p *PlanInjector) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.active = false
 }
 
 // Close cancels the calls that are still waiting out an injected delay.
-func (p *Points) Close() { close(p.closed) }
+func (p *PlanInjector) Close() { close(p.closed) }
 
 // sleep waits for d. It returns false if Close is called first.
-func (p *Points) sleep(d time.Duration) bool {
+func (p *PlanInjector) sleep(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -111,44 +111,44 @@ func (p *Points) sleep(d time.Duration) bool {
 	}
 }
 
-// Seen returns the calls recorded so far, in order. Each is a place where a fault can be injected.
-func (p *Points) Seen() []Point {
+// RecordedCalls returns the calls recorded so far, in order. Each is a place where a fault can be injected.
+func (p *PlanInjector) RecordedCalls() []Point {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.seen[:len(p.seen):len(p.seen)]
+	return p.calls[:len(p.calls):len(p.calls)]
 }
 
-// Hit lists the faults injected so far, each with the name of the call that it affected.
-func (p *Points) Hit() []string {
+// InjectedFaults lists the faults injected so far, each with the name of the call that it affected.
+func (p *PlanInjector) InjectedFaults() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.hit[:len(p.hit):len(p.hit)]
+	return p.injected[:len(p.injected):len(p.injected)]
 }
 
-// callName returns the name of a store transaction in a [Plan], or "" if it is exempt from faults.
-func (p *Points) callName(a store.Apply) string { return applyName(a) }
+// transactionName returns the name of a store transaction in a [Plan], or "" if it is exempt from faults.
+func (p *PlanInjector) transactionName(tx store.Transaction) string { return stableTransactionName(tx) }
 
-// reach records that a controller process is about to make call, which supports the given faults. It
-// returns the fault planned for the call, or "", and how long a delaying fault should last.
-func (p *Points) reach(process int, call string, faults []Fault) (Fault, time.Duration) {
+// faultForCall records a call that is about to be made, and returns the fault planned for it, or "".
+// The duration is the length of the delay, for faults that delay the call.
+func (p *PlanInjector) faultForCall(process int, callName string, supportedFaults []Fault) (Fault, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.active || process != p.process {
 		return "", 0
 	}
-	p.count[call]++
-	at := Point{Process: process, Call: call, N: p.count[call], Faults: faults}
-	p.seen = append(p.seen, at)
+	p.count[callName]++
+	at := Point{Process: process, Call: callName, Occurrence: p.count[callName], Faults: supportedFaults}
+	p.calls = append(p.calls, at)
 	f, planned := p.plan[at.Name()]
 	if !planned {
 		return "", 0
 	}
-	p.hit = append(p.hit, at.Name()+" "+string(f))
-	return f, Delay
+	p.injected = append(p.injected, at.Name()+" "+string(f))
+	return f, LateDelay
 }
 
-// nextProcess records a controller restart: it resets the call counts and returns the run's number.
-func (p *Points) nextProcess() int {
+// nextProcess resets the call counts for a restarted controller and returns its process number.
+func (p *PlanInjector) nextProcess() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.process++
@@ -158,10 +158,10 @@ func (p *Points) nextProcess() int {
 
 // injector chooses the fault for each call.
 type injector interface {
-	// callName names a store transaction, or returns "" if it is exempt from faults.
-	callName(a store.Apply) string
-	// reach runs before a call, and returns which of faults to inject, if any, and for how long.
-	reach(process int, call string, faults []Fault) (Fault, time.Duration)
+	// transactionName names a store transaction, or returns "" if it is exempt from faults.
+	transactionName(tx store.Transaction) string
+	// faultForCall returns the fault to inject into the named call, or "", and the length of any delay.
+	faultForCall(process int, callName string, supportedFaults []Fault) (Fault, time.Duration)
 	// sleep waits for d. It returns false if the delayed call should be dropped.
 	sleep(d time.Duration) bool
 }
@@ -171,36 +171,36 @@ type Process struct {
 	injector injector
 	number   int // 0 for the first run, incremented at each restart
 	kill     func()
-	// faultReports extends faults to store watches and to reports from hosts and gateways.
-	faultReports bool
+	// faultsInReports enables faults in store watches and in reports from hosts and gateways.
+	faultsInReports bool
 
-	mu      sync.Mutex
-	crashed bool
-	last    map[string]chan struct{} // by slot; closed when its latest command completes
+	mu              sync.Mutex
+	crashed         bool
+	lastCommandDone map[string]chan struct{} // by slot; closed when its latest command completes
 }
 
-// enqueue puts a host command in line behind earlier ones for the same slot (replica). The caller
-// waits for previous to close, unless it is nil, and calls done to let the next command proceed.
-func (p *Process) enqueue(slot string) (previous <-chan struct{}, done func()) {
+// enqueueCommand queues a host command behind earlier ones for the same slot. If previousDone is not
+// nil, the caller must wait for it to close. Calling done lets the next command proceed.
+func (p *Process) enqueueCommand(slot string) (previousDone <-chan struct{}, done func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.last == nil {
-		p.last = map[string]chan struct{}{}
+	if p.lastCommandDone == nil {
+		p.lastCommandDone = map[string]chan struct{}{}
 	}
-	previous = p.last[slot]
+	previousDone = p.lastCommandDone[slot]
 	ch := make(chan struct{})
-	p.last[slot] = ch
-	return previous, sync.OnceFunc(func() { close(ch) })
+	p.lastCommandDone[slot] = ch
+	return previousDone, sync.OnceFunc(func() { close(ch) })
 }
 
-// NewProcess represents a start of the controller: the original one if first is set, and otherwise a
-// restart. kill is called once when the process crashes, and must not block.
-func (p *Points) NewProcess(first bool, kill func()) *Process {
+// NewProcess returns a Process for one run of the controller. firstRun is false for a restart. kill
+// is called once when the process crashes, and must not block.
+func (p *PlanInjector) NewProcess(firstRun bool, kill func()) *Process {
 	n := 0
-	if !first {
+	if !firstRun {
 		n = p.nextProcess()
 	}
-	return &Process{injector: p, number: n, kill: kill, faultReports: true}
+	return &Process{injector: p, number: n, kill: kill, faultsInReports: true}
 }
 
 // Crashed reports whether the process has crashed.

@@ -23,14 +23,14 @@ var (
 // resendDelay is the simulated time until a host or gateway repeats a report that was lost.
 const resendDelay = 4 * time.Second
 
-// wrappedWatcher is a store watcher that injects faults: it delays or repeats commits, or fails.
-type wrappedWatcher struct {
+// faultInjectingWatcher is a store watcher that may delay a commit, repeat it, or fail.
+type faultInjectingWatcher struct {
 	store.Watcher
 	process   *Process
 	duplicate *store.Commit // returned by the next call to Next
 }
 
-func (w *wrappedWatcher) Next(ctx context.Context) (store.Commit, error) {
+func (w *faultInjectingWatcher) Next(ctx context.Context) (store.Commit, error) {
 	if w.duplicate != nil {
 		c := *w.duplicate
 		w.duplicate = nil
@@ -40,15 +40,15 @@ func (w *wrappedWatcher) Next(ctx context.Context) (store.Commit, error) {
 	if err != nil {
 		return c, err
 	}
-	var a store.Apply
+	var a store.Transaction
 	for _, change := range c.Changes {
 		a.Writes = append(a.Writes, store.Write{Key: change.Key, Delete: change.Deleted})
 	}
-	name := applyName(a)
+	name := stableTransactionName(a)
 	if name == "" {
 		return c, nil
 	}
-	switch f, delay := w.process.injector.reach(w.process.number, "next"+strings.TrimPrefix(name, "apply"), watchFaults); f {
+	switch f, delay := w.process.injector.faultForCall(w.process.number, "next"+strings.TrimPrefix(name, "apply"), watchFaults); f {
 	case ErrorBefore:
 		return store.Commit{}, ErrInjected
 	case Twice:
@@ -69,8 +69,8 @@ type visibleReport[T any] struct {
 	staleUntil  time.Time // when newer reports become visible again
 }
 
-// reports drops, delays or reorders the host or gateway states (of type T) that a controller reads.
-type reports[T any] struct {
+// reportFilter drops, delays or reorders the host or gateway states that a controller reads.
+type reportFilter[T any] struct {
 	process  *Process
 	identify func(T) (name, fingerprint string)
 	age      func(T, time.Duration) T // advances a report's time since last seen
@@ -81,7 +81,7 @@ type reports[T any] struct {
 
 // filter returns the states that the controller should see. To simulate a lost, late or reordered
 // report, it temporarily replaces a changed state with the previous one, in place.
-func (r *reports[T]) filter(states []T) []T {
+func (r *reportFilter[T]) filter(states []T) []T {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -101,7 +101,7 @@ func (r *reports[T]) filter(states []T) []T {
 		}
 		previous := *t
 		t.state, t.fingerprint = s, fingerprint
-		f, delay := r.process.injector.reach(r.process.number, "report of "+name, reportFaults)
+		f, delay := r.process.injector.faultForCall(r.process.number, "report of "+name, reportFaults)
 		switch f {
 		case ErrorBefore:
 			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(resendDelay)}
@@ -118,9 +118,8 @@ func (r *reports[T]) filter(states []T) []T {
 	return states
 }
 
-// newHostReports returns a filter that drops, delays or reorders the host reports that p sees.
-func newHostReports(p *Process) *reports[fleet.HostState] {
-	return &reports[fleet.HostState]{
+func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
+	return &reportFilter[fleet.HostState]{
 		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
 		identify: func(h fleet.HostState) (string, string) {
 			var b strings.Builder
@@ -137,9 +136,8 @@ func newHostReports(p *Process) *reports[fleet.HostState] {
 	}
 }
 
-// newGatewayReports returns a filter that drops, delays or reorders gateway reports for p.
-func newGatewayReports(p *Process) *reports[routing.GatewayState] {
-	return &reports[routing.GatewayState]{
+func newGatewayReportFilter(p *Process) *reportFilter[routing.GatewayState] {
+	return &reportFilter[routing.GatewayState]{
 		process: p, visible: map[string]*visibleReport[routing.GatewayState]{},
 		identify: func(g routing.GatewayState) (string, string) {
 			return "gateway " + g.Name, fmt.Sprint(g.Serving, g.Persisted, g.Rejected)

@@ -18,40 +18,39 @@ import (
 type Rule struct {
 	// ID must be unique among all rules ever written to the file.
 	ID string `json:"id"`
-	// Call lists substrings that must all occur in the call's name. A store transaction is named
-	// "apply" followed by "KIND NAME" for each record it writes, with a "-" prefix for deletions. For
-	// an event record, its [EventName] is appended.
+	// Call lists substrings that must all occur in the call's name. A store transaction has a name such
+	// as "apply; KIND NAME; -KIND NAME", where "-" marks a deletion. Events add their [EventName].
 	Call  []string `json:"call"`
 	Fault Fault    `json:"fault"`
-	// Always injects the fault into every matching call. Otherwise it is injected once across all
-	// processes.
+	// Always injects the fault into every matching call. By default it fires once, even across
+	// restarts.
 	Always bool `json:"always,omitempty"`
 	// Delay is the duration of a Late fault.
 	Delay time.Duration `json:"delay,omitempty"`
 }
 
-// Rules injects faults into a real process, according to a file that is read on every call and must
-// be replaced atomically. Each injection is first logged to the file's path plus ".hit", so that a
-// restarted process does not repeat it.
-type Rules struct {
+// RuleInjector injects faults into a real process, as listed in a JSON file of [Rule] values. It
+// rereads the file often, so replace the file atomically. It logs injections to PATH.hit, so that a
+// restarted process does not repeat them.
+type RuleInjector struct {
 	path string
 	mu   sync.Mutex
 }
 
-// NewRules returns Rules for the file at path, which need not exist yet.
-func NewRules(path string) *Rules { return &Rules{path: filepath.Clean(path)} }
+// NewRuleInjector returns an injector for the rules file at path, which need not exist yet.
+func NewRuleInjector(path string) *RuleInjector { return &RuleInjector{path: filepath.Clean(path)} }
 
 // NewProcess returns a Process that injects r's faults. kill must end the OS process, not return.
-func (r *Rules) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
+func (r *RuleInjector) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
 
-// callName describes a store transaction in the form that [Rule.Call] is matched against.
-func (r *Rules) callName(a store.Apply) string {
-	if applyName(a) == "" {
+// transactionName describes a store transaction in the form that [Rule.Call] is matched against.
+func (r *RuleInjector) transactionName(tx store.Transaction) string {
+	if stableTransactionName(tx) == "" {
 		return ""
 	}
 	var b strings.Builder
 	b.WriteString("apply")
-	for _, w := range a.Writes {
+	for _, w := range tx.Writes {
 		b.WriteString("; ")
 		if w.Delete {
 			b.WriteString("-")
@@ -65,11 +64,11 @@ func (r *Rules) callName(a store.Apply) string {
 	return b.String()
 }
 
-// reach runs before each call. It returns the fault and delay of the rule that applies, if any.
-func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
+// faultForCall returns the fault and delay that the rules set for a store, host or gateway call.
+func (r *RuleInjector) faultForCall(_ int, callName string, _ []Fault) (Fault, time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	rule, ok, err := r.find(call)
+	rule, ok, err := r.useMatchingRule(callName)
 	if err != nil {
 		panic(fmt.Sprintf("crashpoints: %v", err)) // otherwise the test would run without its faults
 	}
@@ -79,9 +78,9 @@ func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	return rule.Fault, rule.Delay
 }
 
-// find returns the first rule that matches call, and logs its use. It skips one-time rules that have
+// useMatchingRule returns the first rule that matches call, and logs its use. It skips one-time rules that have
 // already been applied.
-func (r *Rules) find(call string) (Rule, bool, error) {
+func (r *RuleInjector) useMatchingRule(callName string) (Rule, bool, error) {
 	text, err := os.ReadFile(r.path)
 	if os.IsNotExist(err) || err == nil && len(text) == 0 {
 		return Rule{}, false, nil
@@ -94,10 +93,10 @@ func (r *Rules) find(call string) (Rule, bool, error) {
 		return Rule{}, false, fmt.Errorf("cannot read %s: %w", r.path, err)
 	}
 	for _, rule := range rules {
-		if !rule.matches(call) {
+		if !rule.matches(callName) {
 			continue
 		}
-		used, err := r.recordHit(rule, call)
+		used, err := r.recordHit(rule, callName)
 		if err != nil {
 			return Rule{}, false, err
 		}
@@ -108,9 +107,9 @@ func (r *Rules) find(call string) (Rule, bool, error) {
 	return Rule{}, false, nil
 }
 
-func (r Rule) matches(call string) bool {
+func (r Rule) matches(callName string) bool {
 	for _, part := range r.Call {
-		if !strings.Contains(call, part) {
+		if !strings.Contains(callName, part) {
 			return false
 		}
 	}
@@ -119,7 +118,7 @@ func (r Rule) matches(call string) bool {
 
 // recordHit logs in the ".hit" file that rule was applied to call, and reports whether it had been
 // applied before. A one-time rule that was already applied is not logged again.
-func (r *Rules) recordHit(rule Rule, call string) (used bool, err error) {
+func (r *RuleInjector) recordHit(rule Rule, callName string) (alreadyApplied bool, err error) {
 	f, err := os.OpenFile(r.path+".hit", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return false, err
@@ -129,16 +128,16 @@ func (r *Rules) recordHit(rule Rule, call string) (used bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	used = strings.Contains("\n"+string(previous), "\n"+rule.ID+" ")
-	if used && !rule.Always {
+	alreadyApplied = strings.Contains("\n"+string(previous), "\n"+rule.ID+" ")
+	if alreadyApplied && !rule.Always {
 		return true, nil
 	}
-	_, err = fmt.Fprintf(f, "%s %s at %s\n", rule.ID, rule.Fault, strings.ReplaceAll(call, "\n", " "))
-	return used, err
+	_, err = fmt.Fprintf(f, "%s %s at %s\n", rule.ID, rule.Fault, strings.ReplaceAll(callName, "\n", " "))
+	return alreadyApplied, err
 }
 
 // sleep waits for d. It always returns true, because the wait cannot be canceled.
-func (r *Rules) sleep(d time.Duration) bool {
+func (r *RuleInjector) sleep(d time.Duration) bool {
 	time.Sleep(d)
 	return true
 }

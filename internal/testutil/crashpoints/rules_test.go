@@ -25,14 +25,14 @@ func TestRules_FireOnceAcrossProcesses(t *testing.T) {
 	}
 	inner, crashes := memory.Open(memory.Options{}), 0
 	process := func() store.Store {
-		return crashpoints.NewRules(path).NewProcess(func() { crashes++ }).Store(inner)
+		return crashpoints.NewRuleInjector(path).NewProcess(func() { crashes++ }).Store(inner)
 	}
 	n := 0
 	apply := func(s store.Store) error {
 		n++
 		event := store.Write{Key: store.Key{Kind: event.KindEvent, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{"reason":"StepDone","details":{"kind":"deploy","step":"routes"}}`)}
 		saga := store.Write{Key: store.Key{Kind: service.KindSaga, Name: "hello." + string(rune('a'+n))}, Body: []byte(`{}`)}
-		_, err := s.Apply(t.Context(), store.Apply{ID: event.Key.Name, Writes: []store.Write{saga, event}})
+		_, err := s.Apply(t.Context(), store.Transaction{ID: event.Key.Name, Writes: []store.Write{saga, event}})
 		return err
 	}
 	if err := apply(process()); err != nil {

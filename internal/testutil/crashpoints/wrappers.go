@@ -26,19 +26,19 @@ var (
 	offerFaults   = []Fault{CrashBefore, CrashAfter, Twice, Late}
 )
 
-// call runs do, injecting the fault planned for the named call, if any. faults lists those that the
-// call supports. A fault may make do run twice, or after its caller has timed out.
-func (p *Process) call(name string, faults []Fault, do func() error) error {
-	return p.command(name, faults, do, func() {})
+// callWithFault runs fn with the fault planned for transactionName, if any. A fault may make fn run twice,
+// or after its caller has timed out.
+func (p *Process) callWithFault(callName string, supportedFaults []Fault, fn func() error) error {
+	return p.commandWithFault(callName, supportedFaults, fn, func() {})
 }
 
-// command runs do, injecting whichever of faults is planned for the named call, if any. For a
-// Reordered fault it first calls unblockNext, which lets later commands overtake this one.
-func (p *Process) command(name string, faults []Fault, do func() error, unblockNext func()) error {
+// commandWithFault runs fn with the fault planned for transactionName, if any. For a Reordered fault it
+// first calls unblockNext, which lets later commands overtake this one.
+func (p *Process) commandWithFault(callName string, supportedFaults []Fault, fn func() error, unblockNext func()) error {
 	if p.Crashed() {
 		return ErrCrashed
 	}
-	switch f, delay := p.injector.reach(p.number, name, faults); f {
+	switch f, delay := p.injector.faultForCall(p.number, callName, supportedFaults); f {
 	case CrashBefore:
 		p.Crash()
 		return ErrCrashed
@@ -51,14 +51,14 @@ func (p *Process) command(name string, faults []Fault, do func() error, unblockN
 		if !p.injector.sleep(delay) {
 			return ErrCrashed
 		}
-		return do()
+		return fn()
 	case Twice:
-		if err := do(); err != nil {
+		if err := fn(); err != nil {
 			return err
 		}
-		return do()
+		return fn()
 	case CrashAfter, ErrorAfter, Unknown:
-		if err := do(); err != nil {
+		if err := fn(); err != nil {
 			return err
 		}
 		if f == CrashAfter {
@@ -70,7 +70,7 @@ func (p *Process) command(name string, faults []Fault, do func() error, unblockN
 		}
 		return ErrInjected
 	default:
-		return do()
+		return fn()
 	}
 }
 
@@ -82,10 +82,10 @@ type faultInjectingStore struct {
 	process *Process
 }
 
-// Apply injects faults into writes for services, but not into membership or leadership writes.
-func (w *faultInjectingStore) Apply(ctx context.Context, a store.Apply) (res store.Result, err error) {
-	name := w.process.injector.callName(a)
-	do := func() error {
+// Apply commits a transaction with any planned fault. Host, gateway and leader records are exempt.
+func (w *faultInjectingStore) Apply(ctx context.Context, a store.Transaction) (res store.Result, err error) {
+	name := w.process.injector.transactionName(a)
+	fn := func() error {
 		if w.process.Crashed() {
 			return ErrCrashed
 		}
@@ -93,18 +93,18 @@ func (w *faultInjectingStore) Apply(ctx context.Context, a store.Apply) (res sto
 		return err
 	}
 	if name == "" {
-		err = do()
+		err = fn()
 		return res, err
 	}
-	err = w.process.call(name, writeFaults, do)
+	err = w.process.callWithFault(name, writeFaults, fn)
 	return res, err
 }
 
-// applyName names a store transaction after the records that it writes. It returns "" if they are all
-// membership or leadership records or added events, which are exempt from faults.
-func applyName(a store.Apply) string {
+// stableTransactionName names a transaction after the records that it writes, identically in every
+// run. It returns "" if the transaction is exempt from faults.
+func stableTransactionName(tx store.Transaction) string {
 	var names []string
-	for _, w := range a.Writes {
+	for _, w := range tx.Writes {
 		switch w.Kind {
 		case service.KindGateway, service.KindHost, leader.Kind:
 			continue
@@ -114,7 +114,7 @@ func applyName(a store.Apply) string {
 			}
 		}
 		name := w.Kind + " " + stripULIDs(w.Name)
-		if w.Kind == history.KindTransition { // named by tick and handle
+		if w.Kind == history.KindTransition { // the rest of the name varies between runs
 			name, _, _ = strings.Cut(name, ".")
 		}
 		if w.Delete {
@@ -132,20 +132,20 @@ func applyName(a store.Apply) string {
 }
 
 func (w *faultInjectingStore) Get(ctx context.Context, k store.Key) (d store.Document, err error) {
-	do := func() error {
+	fn := func() error {
 		d, err = w.Store.Get(ctx, k)
 		return err
 	}
 	if k.Kind == leader.Kind {
-		err = do()
+		err = fn()
 		return d, err
 	}
-	err = w.process.call("get "+k.Kind+" "+stripULIDs(k.Name), readFaults, do)
+	err = w.process.callWithFault("get "+k.Kind+" "+stripULIDs(k.Name), readFaults, fn)
 	return d, err
 }
 
 func (w *faultInjectingStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
-	err = w.process.call("list "+q.Kind, readFaults, func() error {
+	err = w.process.callWithFault("list "+q.Kind, readFaults, func() error {
 		list, sequence, err = w.Store.List(ctx, q)
 		return err
 	})
@@ -153,12 +153,12 @@ func (w *faultInjectingStore) List(ctx context.Context, q store.Query) (list []s
 }
 
 func (w *faultInjectingStore) Watch(ctx context.Context, from uint64) (out store.Watcher, err error) {
-	err = w.process.call("watch", readFaults, func() error {
+	err = w.process.callWithFault("watch", readFaults, func() error {
 		out, err = w.Store.Watch(ctx, from)
 		return err
 	})
-	if err == nil && w.process.faultReports {
-		out = &wrappedWatcher{Watcher: out, process: w.process}
+	if err == nil && w.process.faultsInReports {
+		out = &faultInjectingWatcher{Watcher: out, process: w.process}
 	}
 	return out, err
 }
@@ -167,33 +167,33 @@ func (w *faultInjectingStore) Close() error { return nil }
 
 // Hosts returns h with faults injected into its commands and reports.
 func (p *Process) Hosts(h controller.Hosts) controller.Hosts {
-	return &faultInjectingHosts{h, p, newHostReports(p)}
+	return &faultInjectingHosts{h, p, newHostReportFilter(p)}
 }
 
 type faultInjectingHosts struct {
 	controller.Hosts
 	process *Process
-	reports *reports[fleet.HostState]
+	reports *reportFilter[fleet.HostState]
 }
 
 func (w *faultInjectingHosts) States() []fleet.HostState {
-	if !w.process.faultReports {
+	if !w.process.faultsInReports {
 		return w.Hosts.States()
 	}
 	return w.reports.filter(w.Hosts.States())
 }
 
-// command waits for earlier commands to the same slot (replica), and then runs do with any fault
-// planned for the named call. A delayed command takes effect even after ctx is done.
-func (w *faultInjectingHosts) command(ctx context.Context, name, slot string, do func(context.Context) error) error {
+// runInSlotOrder waits for earlier commands to the same slot, and then runs fn with any fault planned
+// for transactionName. A delayed command takes effect even after ctx is done.
+func (w *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error) error {
 	errc := make(chan error, 1)
-	previous, done := w.process.enqueue(slot)
+	previous, done := w.process.enqueueCommand(slot)
 	go func() {
 		defer done()
 		if previous != nil {
 			<-previous
 		}
-		errc <- w.process.command(name, commandFaults, func() error { return do(context.WithoutCancel(ctx)) }, done)
+		errc <- w.process.commandWithFault(callName, commandFaults, func() error { return fn(context.WithoutCancel(ctx)) }, done)
 	}()
 	select {
 	case err := <-errc:
@@ -204,36 +204,36 @@ func (w *faultInjectingHosts) command(ctx context.Context, name, slot string, do
 }
 
 func (w *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
-	return w.command(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
+	return w.runInSlotOrder(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
 		return w.Hosts.Prepare(ctx, e, host, revision, t)
 	})
 }
 
 func (w *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
-	return w.command(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return w.Hosts.Assign(ctx, e, host, a) })
+	return w.runInSlotOrder(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return w.Hosts.Assign(ctx, e, host, a) })
 }
 
 func (w *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
-	return w.command(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return w.Hosts.Stop(ctx, e, host, s) })
+	return w.runInSlotOrder(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return w.Hosts.Stop(ctx, e, host, s) })
 }
 
-func (w *faultInjectingHosts) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
-	return w.command(ctx, "release "+host, host, func(ctx context.Context) error { return w.Hosts.Release(ctx, e, host, r) })
+func (w *faultInjectingHosts) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+	return w.runInSlotOrder(ctx, "release "+host, host, func(ctx context.Context) error { return w.Hosts.Release(ctx, e, host, r) })
 }
 
 // Gateways returns g with faults injected into route publication and gateway reports.
 func (p *Process) Gateways(g controller.Gateways) controller.Gateways {
-	return &faultInjectingGateways{g, p, newGatewayReports(p)}
+	return &faultInjectingGateways{g, p, newGatewayReportFilter(p)}
 }
 
 type faultInjectingGateways struct {
 	controller.Gateways
 	process *Process
-	reports *reports[routing.GatewayState]
+	reports *reportFilter[routing.GatewayState]
 }
 
 func (w *faultInjectingGateways) States() []routing.GatewayState {
-	if !w.process.faultReports {
+	if !w.process.faultsInReports {
 		return w.Gateways.States()
 	}
 	return w.reports.filter(w.Gateways.States())
@@ -244,7 +244,7 @@ func (w *faultInjectingGateways) Offer(t *routetable.Table) {
 	if w.process.Crashed() {
 		return
 	}
-	f, delay := w.process.injector.reach(w.process.number, "offer", offerFaults)
+	f, delay := w.process.injector.faultForCall(w.process.number, "offer", offerFaults)
 	switch f {
 	case CrashBefore:
 		w.process.Crash()

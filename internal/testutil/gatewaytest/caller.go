@@ -23,18 +23,17 @@ type Caller struct {
 	routers   map[string]*router // keyed by gateway name
 	instances map[string]*offeredInstance
 	responses map[string]int // keyed by revision
-	lost      int            // requests lost with their gateway or instance
 }
 
 // CallerConfig specifies the service to call and the invariants to check.
 type CallerConfig struct {
 	Service string
-	// Wait is the longest time that a request may be queued at a gateway.
-	Wait time.Duration
-	// Exclusive requires that two revisions never serve at once, and allows requests to exceed Wait.
+	// MaxQueueWait is the longest time that a request may be queued at a gateway.
+	MaxQueueWait time.Duration
+	// Exclusive requires that two revisions never serve at once. It disables the MaxQueueWait check.
 	Exclusive bool
-	// Unserved reports whether the service is currently allowed to be unavailable.
-	Unserved func() bool
+	// DowntimeAllowed reports whether the service is currently allowed to be unavailable.
+	DowntimeAllowed func() bool
 	// OnViolation is called for each violated invariant, with the Sim's lock held.
 	OnViolation func(description string)
 }
@@ -48,7 +47,7 @@ const (
 // offeredInstance is an instance that its host has announced to the gateways as able to serve.
 type offeredInstance struct {
 	fleet.Instance
-	group     string // name of the gateway queue whose requests it serves
+	group     string // its request group
 	withdrawn bool   // it accepts no new requests
 }
 
@@ -63,15 +62,16 @@ func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 
 func (c *Caller) sinceStart() time.Duration { return time.Since(c.start) }
 
-// routerFor returns a running gateway's request queues, updated to its current route table.
-func (c *Caller) routerFor(g *Gateway) *router {
+// syncRouter applies a running gateway's route table to its router, and returns the router. It
+// creates the router if necessary.
+func (c *Caller) syncRouter(g *Gateway) *router {
 	r := c.routers[g.name]
 	if r == nil {
-		r = &router{c: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
+		r = &router{caller: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
 		c.routers[g.name] = r
 		for _, id := range slices.Sorted(maps.Keys(c.instances)) {
 			if p := c.instances[id]; !p.withdrawn {
-				r.offer(p)
+				r.addInstance(p)
 			}
 		}
 	}
@@ -79,26 +79,23 @@ func (c *Caller) routerFor(g *Gateway) *router {
 	return r
 }
 
-// offer adds an instance to its request queue, so that waiting and future requests can use it.
-func (r *router) offer(p *offeredInstance) {
-	_, cs := r.queueForGroup(p.group).Offer(p.ID, p.Revision, p.RevisionUID, creditsPerInstance)
+// addInstance adds an instance to its request queue, so that waiting and future requests can use it.
+func (r *router) addInstance(p *offeredInstance) {
+	_, cs := r.queueForGroup(p.group).AddCredits(p.ID, p.Revision, p.RevisionUID, creditsPerInstance)
 	r.execute(p.group, cs)
 }
 
-// syncRouterLocked applies the gateway's current route table to its request queues, if it has any.
+// syncRouterLocked makes simulated requests follow the gateway's current route table.
 func (g *Gateway) syncRouterLocked() {
 	if c := g.sim.caller; c != nil && !g.down {
-		c.routerFor(g)
+		c.syncRouter(g)
 	}
 }
 
 // dropRequestsLocked discards the gateway's queued and in-flight requests.
 func (g *Gateway) dropRequestsLocked() {
 	if c := g.sim.caller; c != nil {
-		if r := c.routers[g.name]; r != nil {
-			c.lost += len(r.inFlight) + len(r.waiting)
-			delete(c.routers, g.name)
-		}
+		delete(c.routers, g.name)
 	}
 }
 
@@ -112,26 +109,26 @@ func (c *Caller) Tick(slowRequestTicks int64) {
 		if g.down {
 			continue
 		}
-		r := c.routerFor(g)
+		r := c.syncRouter(g)
 		r.tick()
-		if reason := c.overdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.downtimeAllowed() {
+		if reason := c.describeOverdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.downtimeAllowed() {
 			c.violationf("%s", reason)
 		}
 		if g.cache.Serving() == nil {
 			continue
 		}
 		r.arrivals++
-		a := &request{number: r.arrivals, until: 1}
+		a := &request{number: r.arrivals, durationTicks: 1}
 		if a.number%8 == 0 {
-			a.until = slowRequestTicks
+			a.durationTicks = slowRequestTicks
 		}
-		a.Arrived, a.Deadline, a.Owner = c.sinceStart(), c.sinceStart()+firstByteTimeout, a
-		r.choose(a, false)
+		a.Arrived, a.Deadline, a.UserData = c.sinceStart(), c.sinceStart()+firstByteTimeout, a
+		r.enqueue(a, false)
 	}
 }
 
-// Answered returns the number of completed requests by revision.
-func (c *Caller) Answered() map[string]int {
+// ResponseCounts returns the number of completed requests by revision.
+func (c *Caller) ResponseCounts() map[string]int {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	return maps.Clone(c.responses)
@@ -141,27 +138,29 @@ func (c *Caller) violationf(format string, a ...any) {
 	c.cfg.OnViolation(fmt.Sprintf(format, a...))
 }
 
-func (c *Caller) downtimeAllowed() bool { return c.cfg.Unserved != nil && c.cfg.Unserved() }
+func (c *Caller) downtimeAllowed() bool {
+	return c.cfg.DowntimeAllowed != nil && c.cfg.DowntimeAllowed()
+}
 
-// Overdue describes a request that has been queued for too long, or returns "".
-func (c *Caller) Overdue() string {
+// DescribeOverdue describes a request that has been queued for too long, or returns "".
+func (c *Caller) DescribeOverdue() string {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		if reason := c.overdueLocked(c.routers[name]); reason != "" {
+		if reason := c.describeOverdueLocked(c.routers[name]); reason != "" {
 			return reason
 		}
 	}
 	return ""
 }
 
-// overdueLocked describes a request that has been queued at r for too long, or returns "".
-func (c *Caller) overdueLocked(r *router) string {
+// describeOverdueLocked describes a request that has been queued at r for too long, or returns "".
+func (c *Caller) describeOverdueLocked(r *router) string {
 	for _, a := range r.waiting { // in order of arrival
 		if a.done || a.instance != nil {
 			continue
 		}
-		if waited := c.sinceStart() - a.Arrived; waited > c.cfg.Wait {
+		if waited := c.sinceStart() - a.Arrived; waited > c.cfg.MaxQueueWait {
 			return fmt.Sprintf("gateway %s: a request for group %s has been queued for %s", r.gateway, a.group, waited)
 		}
 		break
@@ -169,40 +168,41 @@ func (c *Caller) overdueLocked(r *router) string {
 	return ""
 }
 
-// recordDispatch records that g assigned request a to an instance, and checks that this is allowed.
-func (c *Caller) recordDispatch(r *router, a *request, g dispatch.Command) {
-	a.instance, a.rules, a.until = g.Instance, g.Rules, c.ticks+a.until
-	p := c.instances[a.instance.ID]
+// recordDispatch marks req as in flight to the instance named in grant. It reports a violation if
+// that instance should not have received the request.
+func (c *Caller) recordDispatch(r *router, req *request, grant dispatch.Command) {
+	req.instance, req.rules, req.endTick = grant.Instance, grant.Rules, c.ticks+req.durationTicks
+	p := c.instances[req.instance.ID]
 	if p == nil || p.withdrawn {
-		c.violationf("gateway %s dispatched a request to withdrawn instance %s of %s", r.gateway, a.instance.ID, a.instance.Revision)
-	} else if p.Revision != a.instance.Revision {
-		c.violationf("instance %s belongs to revision %s, not %s", a.instance.ID, p.Revision, a.instance.Revision)
+		c.violationf("gateway %s dispatched a request to withdrawn instance %s of %s", r.gateway, req.instance.ID, req.instance.Revision)
+	} else if p.Revision != req.instance.Revision {
+		c.violationf("instance %s belongs to revision %s, not %s", req.instance.ID, p.Revision, req.instance.Revision)
 	}
-	if r.table == nil || a.rules.Table != r.table.Version || p != nil && !r.allows(a.group, p.Instance) {
-		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, a.group, a.instance.Revision, a.rules.Text)
+	if r.table == nil || req.rules.TableVersion != r.table.Version || p != nil && !r.allows(req.group, p.Instance) {
+		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, req.group, req.instance.Revision, req.rules.VersionText)
 	}
 	if c.cfg.Exclusive {
 		for _, other := range c.routers {
 			for _, b := range other.inFlight {
-				if !b.done && b.instance.Revision != a.instance.Revision {
-					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, a.instance.Revision, b.instance.Revision, other.gateway)
+				if !b.done && b.instance.Revision != req.instance.Revision {
+					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, req.instance.Revision, b.instance.Revision, other.gateway)
 					break
 				}
 			}
 		}
 	}
-	r.inFlight = append(r.inFlight, a)
+	r.inFlight = append(r.inFlight, req)
 }
 
-// allows reports whether the current route lets instance i serve requests from the named queue. It
-// decides independently of dispatch.Rules, because that is the code under test.
-func (r *router) allows(group string, i fleet.Instance) bool {
+// allows reports whether the current route lets inst serve the request group. It does not use
+// dispatch.Rules, because that is the code under test.
+func (r *router) allows(group string, inst fleet.Instance) bool {
 	found := false
 	for _, s := range r.route.Splits {
 		if s.Group != group {
 			continue
 		}
-		if s.Hold || !s.Allows(i.Revision, i.RevisionUID) {
+		if s.Hold || !s.Allows(inst.Revision, inst.RevisionUID) {
 			return false
 		}
 		found = true
@@ -210,46 +210,45 @@ func (r *router) allows(group string, i fleet.Instance) bool {
 	return found && !r.route.Deleted
 }
 
-func (c *Caller) recordResponse(r *router, a *request) {
-	if p := c.instances[a.instance.ID]; p == nil {
-		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, a.instance.ID, a.instance.Revision)
+func (c *Caller) recordResponse(r *router, req *request) {
+	if p := c.instances[req.instance.ID]; p == nil {
+		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, req.instance.ID, req.instance.Revision)
 	}
-	c.responses[a.instance.Revision]++
+	c.responses[req.instance.Revision]++
 }
 
-// checkRejection reports a violation if request a was rejected although instances had room for it or
-// the service should have been available. freeCredits is how many more requests they could take.
-func (c *Caller) checkRejection(r *router, a *request, reason dispatch.Reason, freeCredits int) {
-	if freeCredits > 0 && !a.late || !c.cfg.Exclusive && !c.downtimeAllowed() {
-		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, a.group, reason, freeCredits)
+// checkRejection reports a violation if the gateway should not have rejected req. freeCredits is the
+// number of unused credits in its request group.
+func (c *Caller) checkRejection(r *router, req *request, reason dispatch.Reason, freeCredits int) {
+	if freeCredits > 0 && !req.late || !c.cfg.Exclusive && !c.downtimeAllowed() {
+		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, req.group, reason, freeCredits)
 	}
 }
 
-// failUnrouted fails a request that has no route. Unless the service is allowed to be unavailable, it
-// also reports an invariant violation.
-func (c *Caller) failUnrouted(r *router, a *request) {
-	a.done = true
+// failUnrouted fails a request that has no route. That is a violation unless downtime is allowed.
+func (c *Caller) failUnrouted(r *router, req *request) {
+	req.done = true
 	if !c.downtimeAllowed() {
 		c.violationf("gateway %s has no route for a request", r.gateway)
 	}
 }
 
-// Offered tells every gateway that instance i can now serve requests from the queue named group.
-func (c *Caller) Offered(i fleet.Instance, group string) {
+// OnOffer lets every gateway send the request group's requests to inst.
+func (c *Caller) OnOffer(inst fleet.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	if i.Service != c.cfg.Service {
+	if inst.Service != c.cfg.Service {
 		return
 	}
-	p := &offeredInstance{Instance: i, group: group}
-	c.instances[i.ID] = p
+	p := &offeredInstance{Instance: inst, group: group}
+	c.instances[inst.ID] = p
 	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		c.routers[name].offer(p)
+		c.routers[name].addInstance(p)
 	}
 }
 
-// Withdrawn tells every gateway to send no new requests to the instance.
-func (c *Caller) Withdrawn(instance string) {
+// OnWithdraw stops every gateway from sending new requests to the instance.
+func (c *Caller) OnWithdraw(instance string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	p := c.instances[instance]
@@ -263,10 +262,9 @@ func (c *Caller) Withdrawn(instance string) {
 	}
 }
 
-// Exited removes an instance from every gateway, and reports each request still in flight to it as a
-// violation. drained is how long the instance was given to finish its requests. A negative value
-// means that losing them is expected, and suppresses the violations.
-func (c *Caller) Exited(instance string, drained time.Duration) {
+// OnExit removes an instance from every gateway, and reports its in-flight requests as violations.
+// drainTime is how long the instance drained. It is negative after a crash, which is no violation.
+func (c *Caller) OnExit(instance string, drainTime time.Duration) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	p := c.instances[instance]
@@ -281,8 +279,8 @@ func (c *Caller) Exited(instance string, drained time.Duration) {
 				continue
 			}
 			a.done = true
-			if c.lost++; drained >= 0 {
-				c.violationf("gateway %s lost a request: instance %s of %s was stopped %s after it was withdrawn", name, instance, p.Revision, drained)
+			if drainTime >= 0 {
+				c.violationf("gateway %s lost a request: instance %s of %s was stopped %s after it was withdrawn", name, instance, p.Revision, drainTime)
 			}
 		}
 		r.execute(p.group, r.queueForGroup(p.group).Remove(instance))
@@ -294,7 +292,7 @@ func (c *Caller) Busy(instance string) bool {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	for _, r := range c.routers {
-		if r.busy(instance) > 0 {
+		if r.countInFlight(instance) > 0 {
 			return true
 		}
 	}

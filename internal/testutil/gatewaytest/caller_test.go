@@ -24,7 +24,7 @@ func (c *recordingCaller) advance(n int) {
 }
 
 func (c *recordingCaller) startInstance(instance, revision string) {
-	c.Offered(fleet.Instance{ID: instance, Service: "a", Revision: revision}, revision)
+	c.OnOffer(fleet.Instance{ID: instance, Service: "a", Revision: revision}, revision)
 }
 
 func TestCaller_DetectsViolations(t *testing.T) {
@@ -40,27 +40,27 @@ func TestCaller_DetectsViolations(t *testing.T) {
 			c.startInstance("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
-			c.Withdrawn("1")
+			c.OnWithdraw("1")
 			c.advance(15)
-			c.Exited("1", 1500*time.Millisecond)
+			c.OnExit("1", 1500*time.Millisecond)
 		}, ""},
 		{"busy instance is stopped", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
 			c.advance(20)
 			c.startInstance("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
-			c.Withdrawn("1")
-			c.Exited("1", time.Millisecond)
+			c.OnWithdraw("1")
+			c.OnExit("1", time.Millisecond)
 		}, "lost a request"},
 		{"one of two instances is killed", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) {
 			c.startInstance("2", "a-1")
 			c.advance(20)
-			c.Exited("1", -1)
+			c.OnExit("1", -1)
 			c.advance(20)
 		}, ""},
 		{"no instances", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) {
 			c.advance(5)
-			c.Withdrawn("1")
+			c.OnWithdraw("1")
 			c.advance(20)
 		}, "has been queued for"},
 		{"route to a revision without instances", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
@@ -84,7 +84,7 @@ func TestCaller_DetectsViolations(t *testing.T) {
 			withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 				c := &recordingCaller{}
 				c.Caller = s.NewCaller(gatewaytest.CallerConfig{
-					Service: "a", Wait: time.Second, Exclusive: tc.exclusive,
+					Service: "a", MaxQueueWait: time.Second, Exclusive: tc.exclusive,
 					OnViolation: func(description string) { c.violations = append(c.violations, description) },
 				})
 				p := s.Attach(gatewaytest.PublisherConfig{})
@@ -96,7 +96,7 @@ func TestCaller_DetectsViolations(t *testing.T) {
 				if tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
 					t.Errorf("violations = %q, want %q", got, tc.want)
 				}
-				if tc.want == "" && c.Answered()["a-1"] == 0 {
+				if tc.want == "" && c.ResponseCounts()["a-1"] == 0 {
 					t.Error("no request was served")
 				}
 			}, "g", "h")
@@ -108,7 +108,7 @@ func TestCaller_DetectsViolations(t *testing.T) {
 func staggerHandover(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
 	c.startInstance("2", "a-2")
 	c.advance(5)
-	s.Gateway("h").Lag(2 * time.Second)
+	s.Gateway("h").SetLag(2 * time.Second)
 	p.Offer(table(epoch(1), 2, "a-2"))
 	synctest.Wait()
 	c.advance(20)

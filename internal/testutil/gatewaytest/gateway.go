@@ -48,15 +48,15 @@ func (g *Gateway) Persisted() *routetable.Table {
 	return g.persisted.Serving()
 }
 
-// Lag makes the gateway wait d before it applies and acknowledges a route table. If more tables are
-// published in the meantime, it applies only the newest.
-func (g *Gateway) Lag(d time.Duration) {
-	g.sim.change(func(time.Time) { g.lag = d })
+// SetLag makes the gateway wait for d before it applies a route table. If more tables are published
+// in the meantime, it applies only the newest.
+func (g *Gateway) SetLag(d time.Duration) {
+	g.sim.updateAndWake(func(time.Time) { g.lag = d })
 }
 
 // Partition drops all traffic between the gateway and controllers, without closing the connections.
 func (g *Gateway) Partition() {
-	g.sim.change(func(now time.Time) {
+	g.sim.updateAndWake(func(now time.Time) {
 		g.sim.markUnreachableLocked(g, now)
 		g.partitioned = true
 	})
@@ -64,7 +64,7 @@ func (g *Gateway) Partition() {
 
 // Heal ends a simulated network partition, and makes the gateway reconnect to the controllers.
 func (g *Gateway) Heal() {
-	g.sim.change(func(time.Time) {
+	g.sim.updateAndWake(func(time.Time) {
 		if g.partitioned {
 			g.partitioned = false
 			g.partitions++
@@ -72,9 +72,9 @@ func (g *Gateway) Heal() {
 	})
 }
 
-// Resume ends a simulated network partition. Unlike Heal, it keeps the existing connections.
-func (g *Gateway) Resume() {
-	g.sim.change(func(time.Time) {
+// HealWithoutReconnect ends a simulated network partition and keeps the existing connections.
+func (g *Gateway) HealWithoutReconnect() {
+	g.sim.updateAndWake(func(time.Time) {
 		g.partitioned = false
 		for _, p := range g.sim.publishers {
 			if st := p.gatewayStateLocked(g.name); st != nil {
@@ -86,7 +86,7 @@ func (g *Gateway) Resume() {
 
 // Stop kills the gateway, closing its connections and preserving its disk.
 func (g *Gateway) Stop() {
-	g.sim.change(func(now time.Time) {
+	g.sim.updateAndWake(func(now time.Time) {
 		g.sim.markUnreachableLocked(g, now)
 		g.down, g.cache = true, nil
 		g.dropRequestsLocked()
@@ -98,7 +98,7 @@ func (g *Gateway) Stop() {
 
 // Start starts a stopped gateway with a new session and its persisted table.
 func (g *Gateway) Start() {
-	g.sim.change(func(time.Time) {
+	g.sim.updateAndWake(func(time.Time) {
 		if g.down {
 			g.down = false
 			g.starts++
@@ -116,17 +116,17 @@ func (g *Gateway) Restart() {
 
 // Tamper simulates corruption: it edits a route on disk and in memory, but keeps checksums valid.
 func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
-	g.sim.change(func(time.Time) {
-		g.persisted = g.tamperedLocked(g.persisted, service, edit)
+	g.sim.updateAndWake(func(time.Time) {
+		g.persisted = g.tamperedCopyLocked(g.persisted, service, edit)
 		if !g.down {
-			g.cache = g.tamperedLocked(g.cache, service, edit)
+			g.cache = g.tamperedCopyLocked(g.cache, service, edit)
 		}
 	})
 }
 
-// tamperedLocked returns a copy of h with edit applied to the service's route.
-func (g *Gateway) tamperedLocked(h *routetable.Cache, service string, edit func(routetable.Route) routetable.Route) *routetable.Cache {
-	s := h.Snapshot()
+// tamperedCopyLocked returns a copy of cache with edit applied to the service's route.
+func (g *Gateway) tamperedCopyLocked(cache *routetable.Cache, service string, edit func(routetable.Route) routetable.Route) *routetable.Cache {
+	s := cache.Snapshot()
 	for i, r := range s.Routes {
 		if r.Service == service {
 			s.Routes[i] = edit(r)
@@ -137,18 +137,18 @@ func (g *Gateway) tamperedLocked(h *routetable.Cache, service string, edit func(
 
 // LoseDisk erases the gateway's saved route table. It keeps serving the one in memory.
 func (g *Gateway) LoseDisk() {
-	g.sim.change(func(time.Time) { g.persisted = nil })
+	g.sim.updateAndWake(func(time.Time) { g.persisted = nil })
 }
 
 // FailPersist makes the gateway's disk writes fail with err. A nil err lets them succeed again, and
 // the gateway then saves its current route table.
 func (g *Gateway) FailPersist(err error) {
-	g.sim.change(func(time.Time) { g.persistErr = err })
+	g.sim.updateAndWake(func(time.Time) { g.persistErr = err })
 }
 
 // Reject makes the gateway reject the service's routes. An empty reason undoes this.
 func (g *Gateway) Reject(service, reason string) {
-	g.sim.change(func(time.Time) {
+	g.sim.updateAndWake(func(time.Time) {
 		if reason == "" {
 			delete(g.rejections, service)
 			return
@@ -159,7 +159,7 @@ func (g *Gateway) Reject(service, reason string) {
 
 // SetConnectedHosts sets the hosts that the gateway reports as connected.
 func (g *Gateway) SetConnectedHosts(hosts ...string) {
-	g.sim.change(func(time.Time) {
+	g.sim.updateAndWake(func(time.Time) {
 		g.hosts = hosts
 		if g.partitioned || g.down {
 			return
@@ -167,7 +167,7 @@ func (g *Gateway) SetConnectedHosts(hosts ...string) {
 		for _, p := range g.sim.publishers {
 			if s := p.gatewayStateLocked(g.name); s != nil && s.Connected {
 				s.ConnectedHosts = hosts
-				p.notifyChangedLocked()
+				p.changed.Notify()
 			}
 		}
 	})
@@ -191,7 +191,7 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 				continue
 			}
 		}
-		g.sim.change(func(time.Time) { p.removeGatewayLocked(g.name) })
+		g.sim.updateAndWake(func(time.Time) { p.removeGatewayLocked(g.name) })
 	}
 	if failed != nil {
 		return failed

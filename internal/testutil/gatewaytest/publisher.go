@@ -33,13 +33,12 @@ type SimPublisher struct {
 	// Guarded by the Sim's lock.
 	newest  *routetable.Table
 	offered map[view.Version]string // digest of each route table passed to Offer
-	states  []*simState             // ordered by name
-	links   []*link                 // ordered by name
+	states  []*gatewayRecord        // ordered by name
 	changed notify.Broadcast
 }
 
-// simState is a publisher's record of one simulated gateway.
-type simState struct {
+// gatewayRecord is what a publisher knows about one simulated gateway.
+type gatewayRecord struct {
 	routing.GatewayState
 	unreachable bool
 	lastSeen    time.Time // valid only while unreachable
@@ -47,7 +46,7 @@ type simState struct {
 
 // Offer sends route table t to every gateway, unless a newer one from the same store was sent.
 func (p *SimPublisher) Offer(t *routetable.Table) {
-	p.sim.change(func(time.Time) {
+	p.sim.updateAndWake(func(time.Time) {
 		if p.newest != nil && t.Version.Compare(p.newest.Version) == view.Older {
 			return
 		}
@@ -87,12 +86,12 @@ func (p *SimPublisher) Changed() <-chan struct{} {
 // Close simulates the controller's exit.
 func (p *SimPublisher) Close() {
 	p.cancel()
-	p.sim.change(func(time.Time) {
+	p.sim.updateAndWake(func(time.Time) {
 		p.sim.publishers = slices.DeleteFunc(p.sim.publishers, func(q *SimPublisher) bool { return q == p })
 	})
 }
 
-func (p *SimPublisher) gatewayStateLocked(name string) *simState {
+func (p *SimPublisher) gatewayStateLocked(name string) *gatewayRecord {
 	for _, s := range p.states {
 		if s.Name == name {
 			return s
@@ -105,7 +104,7 @@ func (p *SimPublisher) gatewayStateLocked(name string) *simState {
 func (p *SimPublisher) updateStateLocked(g routing.GatewayState) {
 	s := p.gatewayStateLocked(g.Name)
 	if s == nil {
-		s = &simState{}
+		s = &gatewayRecord{}
 		p.states = append(p.states, s)
 	}
 	g.Sent, g.Drifts = s.Sent, s.Drifts
@@ -114,8 +113,8 @@ func (p *SimPublisher) updateStateLocked(g routing.GatewayState) {
 		g.Drifts++
 	}
 	s.GatewayState, s.unreachable = g, false
-	slices.SortFunc(p.states, func(a, b *simState) int { return strings.Compare(a.Name, b.Name) })
-	p.notifyChangedLocked()
+	slices.SortFunc(p.states, func(a, b *gatewayRecord) int { return strings.Compare(a.Name, b.Name) })
+	p.changed.Notify()
 }
 
 func (p *SimPublisher) disconnectLocked(gateway string, now time.Time) {
@@ -127,19 +126,15 @@ func (p *SimPublisher) disconnectLocked(gateway string, now time.Time) {
 	if !s.unreachable {
 		s.unreachable, s.lastSeen = true, now
 	}
-	p.notifyChangedLocked()
-}
-
-func (p *SimPublisher) removeGatewayLocked(name string) {
-	p.states = slices.DeleteFunc(p.states, func(s *simState) bool { return s.Name == name })
-	p.notifyChangedLocked()
-}
-
-func (p *SimPublisher) notifyChangedLocked() {
 	p.changed.Notify()
 }
 
-// markUnreachableLocked makes each controller that still hears from g record it as last seen now.
+func (p *SimPublisher) removeGatewayLocked(name string) {
+	p.states = slices.DeleteFunc(p.states, func(s *gatewayRecord) bool { return s.Name == name })
+	p.changed.Notify()
+}
+
+// markUnreachableLocked marks gateway g as unreachable in every controller's records.
 func (s *Sim) markUnreachableLocked(g *Gateway, now time.Time) {
 	for _, p := range s.publishers {
 		if st := p.gatewayStateLocked(g.name); st != nil && !st.unreachable {

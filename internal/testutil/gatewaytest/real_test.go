@@ -120,7 +120,7 @@ type realGateway struct {
 	rejected map[string]string // rejection reason by service
 }
 
-func (w *realEnv) Gateway(name string) gatewaytest.Subject {
+func (w *realEnv) Gateway(name string) gatewaytest.GatewayUnderTest {
 	g := &realGateway{
 		w: w, name: name, dir: filepath.Join(w.t.TempDir(), "disk"),
 		proxy: newProxy(w.t, w.current), rejected: map[string]string{},

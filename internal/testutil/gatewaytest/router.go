@@ -11,12 +11,12 @@ import (
 
 // router runs one service's dispatch queues at a simulated gateway. It is guarded by the Sim's lock.
 type router struct {
-	c         *Caller
+	caller    *Caller
 	gateway   string
 	table     *routetable.Table
 	route     routetable.Route
-	chooser   *dispatch.Chooser
-	queues    map[string]*dispatch.Queue // keyed by the Group of the route's traffic splits
+	chooser   *dispatch.SplitChooser
+	queues    map[string]*dispatch.Queue // keyed by request group
 	inFlight  []*request
 	waiting   []*request // may include requests that have left the queue
 	displaced []*request // removed from their queue by a route change, and not yet requeued
@@ -26,13 +26,14 @@ type router struct {
 // request is a simulated client request at a gateway.
 type request struct {
 	dispatch.Request
-	number   int // position in the order of arrival
-	group    string
-	instance *dispatch.Instance // nil while queued
-	until    int64              // in calls to Caller.Tick: its duration if queued, else its end
-	rules    *dispatch.Rules
-	done     bool
-	late     bool // a route change requeued it after its deadline
+	number        int                // position in the order of arrival
+	group         string             // its request group
+	durationTicks int64              // how many calls to Caller.Tick it stays in flight
+	instance      *dispatch.Instance // nil while queued
+	endTick       int64              // value of Caller.ticks at which it completes; set on dispatch
+	rules         *dispatch.Rules
+	done          bool
+	late          bool // a route change requeued it after its deadline
 }
 
 func (r *router) queueForGroup(group string) *dispatch.Queue {
@@ -51,9 +52,9 @@ func (r *router) apply(t *routetable.Table) {
 		return
 	}
 	r.table = t
-	r.route, _ = t.Route(r.c.cfg.Service)
-	r.chooser = dispatch.NewChooser(r.route.Splits)
-	rules := dispatch.RulesOf(t.Version, r.route)
+	r.route, _ = t.Route(r.caller.cfg.Service)
+	r.chooser = dispatch.NewSplitChooser(r.route.Splits)
+	rules := dispatch.RulesByGroup(t.Version, r.route)
 	for g := range rules {
 		r.queueForGroup(g)
 	}
@@ -67,46 +68,46 @@ func (r *router) apply(t *routetable.Table) {
 	}
 	displaced := r.displaced
 	r.displaced = nil
-	for _, a := range displaced {
-		r.choose(a, true)
+	for _, req := range displaced {
+		r.enqueue(req, true)
 	}
 }
 
-// choose queues a request for one of the route's traffic splits. displaced means that a route change
-// removed it from an earlier queue.
-func (r *router) choose(a *request, displaced bool) {
+// enqueue chooses a request group for req by the route's traffic split, and adds req to its queue.
+// isRequeue is true if a route change removed req from another queue.
+func (r *router) enqueue(req *request, isRequeue bool) {
 	at := -1
 	if r.chooser != nil {
-		at = r.chooser.Choose("", uint32(a.number)*0x9E3779B1)
+		at = r.chooser.Choose("", uint32(req.number)*0x9E3779B1)
 	}
 	if at < 0 {
-		r.c.failUnrouted(r, a)
+		r.caller.failUnrouted(r, req)
 		return
 	}
-	a.group = r.route.Splits[at].Group
-	enter := r.queueForGroup(a.group).Arrive
-	if displaced {
-		a.late = r.c.sinceStart() >= a.Deadline
-		enter = r.queueForGroup(a.group).Rejoin
+	req.group = r.route.Splits[at].Group
+	enter := r.queueForGroup(req.group).Submit
+	if isRequeue {
+		req.late = r.caller.sinceStart() >= req.Deadline
+		enter = r.queueForGroup(req.group).Resubmit
 	}
-	r.execute(a.group, enter(&a.Request, r.c.sinceStart()))
-	if a.instance == nil && !a.done && !displaced {
-		r.waiting = append(r.waiting, a)
+	r.execute(req.group, enter(&req.Request, r.caller.sinceStart()))
+	if req.instance == nil && !req.done && !isRequeue {
+		r.waiting = append(r.waiting, req)
 	}
 }
 
-// execute carries out the named queue's decisions to dispatch, reject or requeue requests.
-func (r *router) execute(group string, cs []dispatch.Command) {
-	for _, c := range slices.Clone(cs) {
+// execute dispatches, rejects or requeues requests as commanded by the request group's queue.
+func (r *router) execute(group string, commands []dispatch.Command) {
+	for _, c := range slices.Clone(commands) {
 		switch c.Verb {
 		case dispatch.Grant:
-			r.c.recordDispatch(r, c.Request.Owner.(*request), c)
+			r.caller.recordDispatch(r, c.Request.UserData.(*request), c)
 		case dispatch.Reject:
-			a := c.Request.Owner.(*request)
-			a.done = true
-			r.c.checkRejection(r, a, c.Reason, r.queueForGroup(group).Free())
-		case dispatch.Displace:
-			r.displaced = append(r.displaced, c.Request.Owner.(*request))
+			req := c.Request.UserData.(*request)
+			req.done = true
+			r.caller.checkRejection(r, req, c.Reason, r.queueForGroup(group).FreeCredits())
+		case dispatch.Reroute:
+			r.displaced = append(r.displaced, c.Request.UserData.(*request))
 		}
 	}
 }
@@ -115,32 +116,31 @@ func (r *router) execute(group string, cs []dispatch.Command) {
 func (r *router) tick() {
 	inFlight := r.inFlight
 	r.inFlight = nil
-	for _, a := range inFlight {
-		if a.done {
+	for _, req := range inFlight {
+		if req.done {
 			continue
 		}
-		if a.until > r.c.ticks {
-			r.inFlight = append(r.inFlight, a)
+		if req.endTick > r.caller.ticks {
+			r.inFlight = append(r.inFlight, req)
 			continue
 		}
-		a.done = true
-		r.c.recordResponse(r, a)
-		r.execute(a.group, r.queueForGroup(a.group).Release(a.instance))
+		req.done = true
+		r.caller.recordResponse(r, req)
+		r.execute(req.group, r.queueForGroup(req.group).Release(req.instance))
 	}
-	r.waiting = slices.DeleteFunc(r.waiting, func(a *request) bool { return a.done || a.instance != nil })
-	for _, a := range r.waiting {
-		if r.c.sinceStart() < a.Deadline {
+	r.waiting = slices.DeleteFunc(r.waiting, func(req *request) bool { return req.done || req.instance != nil })
+	for _, req := range r.waiting {
+		if r.caller.sinceStart() < req.Deadline {
 			break // in order of arrival
 		}
-		r.execute(a.group, r.queueForGroup(a.group).Expire(&a.Request, r.c.sinceStart()))
+		r.execute(req.group, r.queueForGroup(req.group).Expire(&req.Request, r.caller.sinceStart()))
 	}
 }
 
-// busy returns the number of requests in flight to an instance.
-func (r *router) busy(instance string) int {
+func (r *router) countInFlight(instance string) int {
 	n := 0
-	for _, a := range r.inFlight {
-		if !a.done && a.instance.ID == instance {
+	for _, req := range r.inFlight {
+		if !req.done && req.instance.ID == instance {
 			n++
 		}
 	}

@@ -16,14 +16,14 @@ import (
 // connects to every attached controller, so tests can check that it rejects the route tables of a
 // former leader.
 type Sim struct {
-	mu         sync.Mutex
-	gateways   []*Gateway // ordered by name
-	publishers []*SimPublisher
-	wake       notify.Broadcast
-	ctx        context.Context
-	cancel     context.CancelFunc
-	links      sync.WaitGroup
-	caller     *Caller // may be nil
+	mu          sync.Mutex
+	gateways    []*Gateway // ordered by name
+	publishers  []*SimPublisher
+	wake        notify.Broadcast
+	ctx         context.Context
+	cancel      context.CancelFunc
+	connections sync.WaitGroup
+	caller      *Caller // may be nil
 }
 
 // NewSim returns a Sim running gateways with the given names. The caller must close it.
@@ -39,7 +39,7 @@ func NewSim(names ...string) *Sim {
 // Close closes all connections and waits for their goroutines to exit.
 func (s *Sim) Close() {
 	s.cancel()
-	s.links.Wait()
+	s.connections.Wait()
 }
 
 // Add starts one more gateway, with an empty disk.
@@ -55,7 +55,7 @@ func (s *Sim) AddLagging(name string, lag time.Duration) *Gateway {
 	for _, p := range s.publishers {
 		s.connectLocked(g, p)
 	}
-	s.wakeLinksLocked()
+	s.wake.Notify()
 	return g
 }
 
@@ -86,7 +86,7 @@ func (s *Sim) PossibleTables() []*routetable.Table {
 	return out
 }
 
-// Attach connects all gateways to a new controller, and returns its means of sending them routes.
+// Attach connects all gateways to a new controller, and returns that controller's publisher.
 func (s *Sim) Attach(cfg PublisherConfig) *SimPublisher {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,20 +100,14 @@ func (s *Sim) Attach(cfg PublisherConfig) *SimPublisher {
 }
 
 func (s *Sim) connectLocked(g *Gateway, p *SimPublisher) {
-	l := &link{g: g, p: p}
-	p.links = append(p.links, l)
-	slices.SortFunc(p.links, func(a, b *link) int { return strings.Compare(a.g.name, b.g.name) })
-	s.links.Go(l.run)
+	l := &connection{gateway: g, publisher: p}
+	s.connections.Go(l.run)
 }
 
-func (s *Sim) wakeLinksLocked() {
-	s.wake.Notify()
-}
-
-// change calls f with the lock held, then wakes every gateway connection to act on the new state.
-func (s *Sim) change(f func(now time.Time)) {
+// updateAndWake calls f with the lock held, then wakes every gateway connection to act on the new state.
+func (s *Sim) updateAndWake(f func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(time.Now())
-	s.wakeLinksLocked()
+	s.wake.Notify()
 }

@@ -57,7 +57,7 @@ func state(t *testing.T, p gatewaytest.Publisher, name string) routing.GatewaySt
 func TestSim_LagDelaysTable(t *testing.T) {
 	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
-		s.Gateway("g").Lag(3 * time.Second)
+		s.Gateway("g").SetLag(3 * time.Second)
 		p.Offer(table(epoch(1), 1, "a-1"))
 		time.Sleep(2 * time.Second)
 		p.Offer(table(epoch(1), 2, "a-2"))

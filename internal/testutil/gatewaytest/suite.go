@@ -15,7 +15,7 @@ type Env interface {
 	// Server starts a route server to which all gateways connect.
 	Server(cfg PublisherConfig) Server
 	// Gateway starts a gateway with an empty disk.
-	Gateway(name string) Subject
+	Gateway(name string) GatewayUnderTest
 	// Close stops all gateways and servers.
 	Close()
 }
@@ -26,8 +26,8 @@ type Server interface {
 	Close()
 }
 
-// Subject is a gateway under test. See [Gateway] for the meaning of its methods.
-type Subject interface {
+// GatewayUnderTest is a real or simulated gateway. See [Gateway] for the meaning of its methods.
+type GatewayUnderTest interface {
 	Table() *routetable.Table
 	Stop()
 	Start()
@@ -102,15 +102,15 @@ func Await(t *testing.T, p Publisher, description string, ok func(states map[str
 	}
 }
 
-// awaitSynced waits until the gateway named g uses route table version v and has saved it to disk.
-func (s *suite) awaitSynced(p Publisher, g string, v view.Version) {
+// awaitSynced waits until the gateway uses route table version v and has saved it to disk.
+func (s *suite) awaitSynced(p Publisher, gateway string, v view.Version) {
 	s.Helper()
-	Await(s.T, p, g+" serves and has persisted "+v.String(), func(states map[string]routing.GatewayState) bool {
-		return states[g].Serving == v && states[g].Persisted == v && states[g].Connected
+	Await(s.T, p, gateway+" serves and has persisted "+v.String(), func(states map[string]routing.GatewayState) bool {
+		return states[gateway].Serving == v && states[gateway].Persisted == v && states[gateway].Connected
 	})
 }
 
-func (s *suite) assertRoute(g Subject, service, revision string) {
+func (s *suite) assertRoute(g GatewayUnderTest, service, revision string) {
 	s.Helper()
 	r, ok := g.Table().Route(service)
 	if !ok || len(r.Splits) != 1 || r.Splits[0].Revision != revision {
@@ -118,20 +118,21 @@ func (s *suite) assertRoute(g Subject, service, revision string) {
 	}
 }
 
-// leader is a fake control-plane leader. The route tables that it builds carry its epoch (term).
-type leader view.Epoch
+// fakeLeader is a control-plane leader for tests. The route tables that it builds carry its epoch.
+type fakeLeader view.Epoch
 
-func newLeader(incarnation string, epochNumber uint64) leader {
-	return leader{Incarnation: incarnation, Number: epochNumber, Nonce: "nonce"}
+// newFakeLeader returns a fake control-plane leader for the given store and epoch.
+func newFakeLeader(storeID string, epochNumber uint64) fakeLeader {
+	return fakeLeader{Incarnation: storeID, Number: epochNumber, Nonce: "nonce"}
 }
 
 // admit accepts any connecting gateway and returns the leader's epoch.
-func (l leader) admit(context.Context, routing.GatewayState) (view.Epoch, error) {
+func (l fakeLeader) admit(context.Context, routing.GatewayState) (view.Epoch, error) {
 	return view.Epoch(l), nil
 }
 
 // table builds a route table from alternating service and revision names.
-func (l leader) table(versionCounter uint64, pairs ...string) *routetable.Table {
+func (l fakeLeader) table(versionCounter uint64, pairs ...string) *routetable.Table {
 	var routes []routetable.Route
 	for i := 0; i < len(pairs); i += 2 {
 		routes = append(routes, routetable.Route{

@@ -16,7 +16,7 @@ import (
 type states = map[string]routing.GatewayState // keyed by gateway name
 
 func testTablePublishedBeforeConnect(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	t := l.table(1, "a", "a-1")
 	c.Offer(t)
@@ -26,7 +26,7 @@ func testTablePublishedBeforeConnect(s *suite) {
 }
 
 func testTablePublishedAfterConnect(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	Await(s.T, c, "g is connected", func(m states) bool { return m["g"].Connected })
@@ -45,7 +45,7 @@ func testTablePublishedAfterConnect(s *suite) {
 }
 
 func testNothingIsSentBeforeAdmission(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	var open atomic.Bool
 	var asked atomic.Int32
 	c := s.Server(PublisherConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
@@ -67,7 +67,7 @@ func testNothingIsSentBeforeAdmission(s *suite) {
 }
 
 func testNewestRouteTableWins(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	var t *routetable.Table
@@ -81,7 +81,7 @@ func testNewestRouteTableWins(s *suite) {
 }
 
 func testRestartUsesPersistedTable(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	t := l.table(1, "a", "a-1")
@@ -108,7 +108,7 @@ func testRestartUsesPersistedTable(s *suite) {
 }
 
 func testUnreachableGatewayStaysListed(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1"), l.table(2, "a", "a-2")
@@ -129,7 +129,7 @@ func testUnreachableGatewayStaysListed(s *suite) {
 }
 
 func testPartitionIsolation(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g, other := s.Gateway("g"), s.Gateway("h")
 	one := l.table(1, "a", "a-1")
@@ -153,7 +153,7 @@ func testPartitionIsolation(s *suite) {
 }
 
 func testNewLeaderVersionIsAcknowledged(s *suite) {
-	old, l := newLeader("i", 1), newLeader("i", 2)
+	old, l := newFakeLeader("i", 1), newFakeLeader("i", 2)
 	c := s.Server(PublisherConfig{Admit: old.admit})
 	s.Gateway("g")
 	one := old.table(5, "a", "a-1")
@@ -167,7 +167,7 @@ func testNewLeaderVersionIsAcknowledged(s *suite) {
 }
 
 func testOlderEpochIsRejected(s *suite) {
-	old, l := newLeader("i", 1), newLeader("i", 2)
+	old, l := newFakeLeader("i", 1), newFakeLeader("i", 2)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one := l.table(1, "a", "a-1")
@@ -188,7 +188,7 @@ func testOlderEpochIsRejected(s *suite) {
 		s.Errorf("gateway applied a table from an older epoch: %+v", st)
 	}
 	c.Close()
-	next := newLeader("i", 3)
+	next := newFakeLeader("i", 3)
 	c = s.Server(PublisherConfig{Admit: next.admit})
 	two := next.table(2, "a", "a-2")
 	c.Offer(two)
@@ -196,7 +196,7 @@ func testOlderEpochIsRejected(s *suite) {
 }
 
 func testPersistFailure(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1"), l.table(2, "a", "a-2")
@@ -216,7 +216,7 @@ func testPersistFailure(s *suite) {
 }
 
 func testRejectedRoute(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1", "b", "b-1"), l.table(2, "a", "a-2", "b", "b-2")
@@ -242,7 +242,7 @@ func testRejectedRoute(s *suite) {
 }
 
 func testRoutesSurviveStoreLoss(s *suite) {
-	old, l := newLeader("i", 7), newLeader("j", 1)
+	old, l := newFakeLeader("i", 7), newFakeLeader("j", 1)
 	c := s.Server(PublisherConfig{Admit: old.admit})
 	g := s.Gateway("g")
 	one := old.table(70, "a", "a-1")
@@ -266,7 +266,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 }
 
 func testDeregistration(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	var open atomic.Bool
 	c := s.Server(PublisherConfig{Admit: l.admit, Goodbye: func(_ context.Context, name string) error {
 		if !open.Load() || name != "g" {
@@ -283,7 +283,7 @@ func testDeregistration(s *suite) {
 	if err := g.Goodbye(ctx); err == nil {
 		s.Fatal("deregistration succeeded although the store was unavailable")
 	}
-	Await(s.T, c, "g is still a member", func(m states) bool { return m["g"].Connected })
+	Await(s.T, c, "g is still registered", func(m states) bool { return m["g"].Connected })
 	open.Store(true)
 	if err := g.Goodbye(ctx); err != nil {
 		s.Fatal(err)
@@ -292,7 +292,7 @@ func testDeregistration(s *suite) {
 }
 
 func testAcknowledgedTableIsInUse(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	for i := range uint64(50) {
@@ -314,7 +314,7 @@ func testAcknowledgedTableIsInUse(s *suite) {
 }
 
 func testTamperedTable(s *suite) {
-	l := newLeader("i", 1)
+	l := newFakeLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	t := l.table(1, "a", "a-1", "b", "b-1")

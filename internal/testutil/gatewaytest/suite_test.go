@@ -14,7 +14,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type simEnv struct{ *gatewaytest.Sim }
 
 func (w simEnv) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server { return w.Attach(cfg) }
-func (w simEnv) Gateway(name string) gatewaytest.Subject                   { return w.Add(name) }
+func (w simEnv) Gateway(name string) gatewaytest.GatewayUnderTest          { return w.Add(name) }
 
 func TestConformance_SimulatedGateways(t *testing.T) {
 	gatewaytest.Run(t, func(*testing.T) gatewaytest.Env { return simEnv{gatewaytest.NewSim()} })

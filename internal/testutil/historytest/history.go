@@ -13,9 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
-// Check returns an error for the first event that cannot follow its predecessors. events belong to
-// one service, oldest first. If there are service.MaxEvents of them, the history may be truncated,
-// and deploys that started earlier are not checked.
+// Check returns an error for the first event that is out of order. events must belong to one service,
+// oldest first. If old events have been dropped, deploys that began before the first are not checked.
 func Check(events []event.Event) error {
 	h := &history{deploys: map[string]*deploy{}, complete: len(events) < service.MaxEvents}
 	for i, e := range events {
@@ -35,20 +34,20 @@ func Parse(b []byte) ([]event.Event, error) {
 	return list.Events, nil
 }
 
-// steps lists the steps of a deploy, in order.
-var steps = [...]string{"queue", "install", "instances", "ready", "routes", "finalize"}
+// deploySteps lists the steps of a deploy, in order.
+var deploySteps = [...]string{"queue", "install", "instances", "ready", "routes", "finalize"}
 
-const ready, finalize = 3, 5 // positions of "ready" and "finalize" in the steps array
+const readyStep, finalizeStep = 3, 5 // indexes in deploySteps
 
 // history is a service's state, reconstructed from the events checked so far.
 type history struct {
-	complete      bool               // no old events have been truncated
-	deploys       map[string]*deploy // by revision
-	highest       int                // highest revision number so far
-	needsOperator bool
-	deleted       int32    // generation of the latest delete request
-	routed        []string // revisions in the latest published routes
-	recorded      []string // revisions last recorded as serving
+	complete          bool               // no old events have been truncated
+	deploys           map[string]*deploy // by revision
+	maxRevisionNumber int
+	needsOperator     bool
+	deleteGeneration  int32    // generation of the latest delete request
+	routed            []string // revisions in the latest published routes
+	serving           []string // revisions that the catalog lists as serving
 }
 
 // deploy is the progress of one revision's deployment.
@@ -61,18 +60,19 @@ type deploy struct {
 	outcome       string // empty while in progress
 }
 
+// checkEvent adds e to the history. It returns an error if e cannot follow the earlier events.
 func (h *history) checkEvent(e event.Event) error {
 	switch e.Reason {
 	case "DeleteRequested":
-		h.deleted = max(h.deleted, e.Generation)
+		h.deleteGeneration = max(h.deleteGeneration, e.Generation)
 	case "RoutesRepaired":
-		h.routed = h.recorded
+		h.routed = h.serving
 	case "NeedsOperator", "NeedsOperatorResolved":
 		return h.checkNeedsOperator(e)
 	case "RoutesPublished":
 		return h.checkRoutes(e)
 	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
-		return h.checkOperation(e)
+		return h.checkSagaEvent(e)
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited":
 	// Valid at any time.
@@ -85,8 +85,8 @@ func (h *history) checkEvent(e event.Event) error {
 	return nil
 }
 
-// checkOperation returns an error if e, a progress event of a deploy or the like, is out of order.
-func (h *history) checkOperation(e event.Event) error {
+// checkSagaEvent returns an error if e, which reports a saga's progress, is out of order.
+func (h *history) checkSagaEvent(e event.Event) error {
 	switch kind := e.Details["kind"]; {
 	case !slices.Contains([]string{"deploy", "traffic", "scale", "restart", "collect", "delete"}, kind):
 		return fmt.Errorf("unknown operation %q", kind)
@@ -100,8 +100,8 @@ func (h *history) checkOperation(e event.Event) error {
 	return nil
 }
 
-// revisions returns the revision names listed in e.Details[key], or an error if key is absent.
-func revisions(e event.Event, key string) ([]string, error) {
+// parseRevisions returns the revision names listed in e.Details[key], or an error if key is absent.
+func parseRevisions(e event.Event, key string) ([]string, error) {
 	list, ok := e.Details[key]
 	if !ok {
 		return nil, fmt.Errorf("missing detail %q", key)
@@ -143,9 +143,9 @@ func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 func (h *history) checkStepDone(e event.Event, operation, step string) error {
 	switch {
 	case operation == "deploy":
-		return h.checkDeployStep(e, slices.Index(steps[:], step))
+		return h.checkDeployStep(e, slices.Index(deploySteps[:], step))
 	case operation == "traffic" && step == "record":
-		return h.recordCatalog(e)
+		return h.recordServingRevisions(e)
 	case operation == "collect" && e.Details["collected"] != "":
 		return h.checkCollected(e)
 	}
@@ -170,12 +170,12 @@ func (h *history) checkDeployStep(e event.Event, stepIndex int) error {
 	case !d.awaitingRetry && e.Attempt > d.attempt:
 		return fmt.Errorf("attempt %d started although attempt %d has not failed", e.Attempt, d.attempt)
 	case stepIndex > d.step+1:
-		return fmt.Errorf("step %s completed before step %s", steps[stepIndex], steps[d.step+1])
+		return fmt.Errorf("step %s completed before step %s", deploySteps[stepIndex], deploySteps[d.step+1])
 	}
 	d.step, d.attempt, d.awaitingRetry = stepIndex, e.Attempt, false
-	if stepIndex == finalize {
+	if stepIndex == finalizeStep {
 		d.outcome = "finalized"
-		return h.recordCatalog(e)
+		return h.recordServingRevisions(e)
 	}
 	return nil
 }
@@ -187,21 +187,21 @@ func (h *history) checkNewRevision(e event.Event) error {
 		return fmt.Errorf("invalid revision name %q", e.Revision)
 	case h.deploys[e.Revision] != nil:
 		return fmt.Errorf("revision %s was created twice", e.Revision)
-	case n <= h.highest:
-		return fmt.Errorf("revision %s was created after revision %d", e.Revision, h.highest)
-	case e.Generation <= h.deleted:
-		return fmt.Errorf("generation %d created a revision after generation %d deleted the service", e.Generation, h.deleted)
+	case n <= h.maxRevisionNumber:
+		return fmt.Errorf("revision %s was created after revision %d", e.Revision, h.maxRevisionNumber)
+	case e.Generation <= h.deleteGeneration:
+		return fmt.Errorf("generation %d created a revision after generation %d deleted the service", e.Generation, h.deleteGeneration)
 	}
-	h.highest = n
+	h.maxRevisionNumber = n
 	h.deploys[e.Revision] = &deploy{attempt: e.Attempt, generation: e.Generation}
 	return nil
 }
 
-// checkFailure records a failed step, a scheduled retry or the abandonment of an operation, such as
-// "deploy". It returns an error if e cannot follow the earlier events of its deploy.
+// checkFailure records a StepFailed, RetryScheduled or OperationEnded event. It returns an error if
+// the event is out of order. operation is the kind of saga, such as "deploy".
 func (h *history) checkFailure(e event.Event, operation string) error {
 	if operation == "traffic" && e.Reason != "StepFailed" {
-		h.routed = h.recorded // the routes were rolled back
+		h.routed = h.serving // the routes were rolled back
 	}
 	if operation != "deploy" {
 		return nil
@@ -215,15 +215,14 @@ func (h *history) checkFailure(e event.Event, operation string) error {
 		d.outcome = string(e.Reason)
 	}
 	if e.Reason != "StepFailed" {
-		h.routed = h.recorded
+		h.routed = h.serving
 	}
 	return nil
 }
 
-// checkRoutes checks that the routes published in e point only to revisions whose deploy has
-// finished, or to the revision being deployed once it is ready.
+// checkRoutes returns an error if event e routes traffic to a revision that is not ready for it.
 func (h *history) checkRoutes(e event.Event) error {
-	routed, err := revisions(e, "routed")
+	routed, err := parseRevisions(e, "routed")
 	if err != nil {
 		return err
 	}
@@ -234,19 +233,19 @@ func (h *history) checkRoutes(e event.Event) error {
 		case d == nil && h.complete:
 			return fmt.Errorf("traffic is routed to %s, which was never created", name)
 		case d == nil:
-		case name == e.Revision && (d.step < ready || d.failing || d.awaitingRetry && e.Attempt == d.attempt):
+		case name == e.Revision && (d.step < readyStep || d.failing || d.awaitingRetry && e.Attempt == d.attempt):
 			return fmt.Errorf("traffic is routed to %s, which is not ready", name)
-		case name != e.Revision && d.step < finalize:
+		case name != e.Revision && d.step < finalizeStep:
 			return fmt.Errorf("traffic is routed to %s, whose deploy is not finalized", name)
 		}
 	}
 	return nil
 }
 
-// recordCatalog notes which revisions the service's stored state lists as serving, according to e.
-func (h *history) recordCatalog(e event.Event) (err error) {
-	h.recorded, err = revisions(e, "serving")
-	h.routed = h.recorded
+// recordServingRevisions remembers the revisions that event e lists as serving.
+func (h *history) recordServingRevisions(e event.Event) (err error) {
+	h.serving, err = parseRevisions(e, "serving")
+	h.routed = h.serving
 	return err
 }
 
@@ -259,7 +258,7 @@ func (h *history) checkCollected(e event.Event) error {
 		return fmt.Errorf("revision %s was collected during its deploy", e.Revision)
 	case slices.Contains(h.routed, e.Revision):
 		return fmt.Errorf("revision %s was collected while traffic is routed to it", e.Revision)
-	case slices.Contains(h.recorded, e.Revision):
+	case slices.Contains(h.serving, e.Revision):
 		return fmt.Errorf("revision %s was collected while the catalog lists it as serving", e.Revision)
 	}
 	return nil

@@ -53,7 +53,7 @@ type Behaviour struct {
 type Command struct {
 	Epoch             view.Epoch
 	Host              string
-	Kind              string // "prepare", "assign" or "stop"
+	Kind              string // "prepare", "assign", "stop", "release" or "release empty"
 	Slot              string // set for assign and stop
 	Revision          string // set for prepare and assign
 	RestartGeneration int32
@@ -66,11 +66,11 @@ type Sim struct {
 	mu              sync.Mutex
 	hosts           map[string]*simHost // keyed by name
 	changed         notify.Broadcast
-	behave          func(host string, a service.Assignment) Behaviour
+	behaviourFor    func(host string, a service.Assignment) Behaviour
 	started         int // number of processes started
-	log             []Command
+	commandLog      []Command
 	observer        InstanceObserver
-	killedOnRelease []string // IDs of instances still running when their host was released as empty
+	killedOnRelease []string // see KilledOnRelease
 }
 
 type simHost struct {
@@ -79,12 +79,12 @@ type simHost struct {
 	connected           bool
 	running             bool     // the host process is up; instances can outlive it
 	stalled             bool     // connected, but no messages are delivered
-	waiting             []func() // command deliveries postponed while stalled
+	stalledCommands     []func() // command deliveries postponed while stalled
 	lastSeen            time.Time
 	slots               map[string]*simSlot // keyed by slot ID
 	lastReport          []fleet.Instance    // used while disconnected or stalled
 	reported            bool                // has sent a report since it connected
-	forgotten           bool                // not seen since the leader started
+	forgotten           bool                // omitted from States until it connects
 	leaving             bool                // graceful shutdown has started
 	left                bool                // graceful shutdown has finished
 	unschedulableReason string
@@ -93,8 +93,8 @@ type simHost struct {
 // NewSim returns a fleet of connected hosts with no instances.
 func NewSim(hosts ...fleet.Host) *Sim {
 	s := &Sim{
-		hosts:  map[string]*simHost{},
-		behave: func(string, service.Assignment) Behaviour { return Behaviour{} },
+		hosts:        map[string]*simHost{},
+		behaviourFor: func(string, service.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {
 		s.hosts[h.Name] = &simHost{
@@ -105,15 +105,15 @@ func NewSim(hosts ...fleet.Host) *Sim {
 	return s
 }
 
-// AnnounceLeader tells connected hosts of a new leader's term e, so they reject earlier leaders.
-func (s *Sim) AnnounceLeader(e view.Epoch) {
+// AnnounceLeader sends a new epoch to the connected hosts, which then reject older ones.
+func (s *Sim) AnnounceLeader(epoch view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.hosts {
 		if !h.connected || !h.running {
 			continue
 		}
-		if v, err := h.fence.Evaluate(e); err == nil {
+		if v, err := h.fence.Evaluate(epoch); err == nil {
 			h.fence = v.Fence
 		}
 	}
@@ -124,14 +124,14 @@ func (s *Sim) AnnounceLeader(e view.Epoch) {
 func (s *Sim) SetBehaviour(f func(host string, a service.Assignment) Behaviour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.behave = f
+	s.behaviourFor = f
 }
 
 // Commands returns the executed and rejected commands in order.
 func (s *Sim) Commands() []Command {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Clone(s.log)
+	return slices.Clone(s.commandLog)
 }
 
 // States returns the known hosts, sorted by name.
@@ -162,8 +162,8 @@ func (h *simHost) state() fleet.HostState {
 // instances returns the host's current instances, sorted by ID.
 func (h *simHost) instances() []fleet.Instance {
 	var out []fleet.Instance
-	for _, sl := range h.slots {
-		for _, p := range sl.procs {
+	for _, slot := range h.slots {
+		for _, p := range slot.procs {
 			out = append(out, p.snapshot())
 		}
 	}
@@ -178,35 +178,31 @@ func (s *Sim) Changed() <-chan struct{} {
 	return s.changed.Wait()
 }
 
-func (s *Sim) notifyChangedLocked() {
-	s.changed.Notify()
-}
-
 // Prepare simulates asking a host to get ready to run a revision. It starts no process.
-func (s *Sim) Prepare(ctx context.Context, e view.Epoch, hostName, revision string, t service.Template) error {
-	c := Command{Epoch: e, Host: hostName, Kind: "prepare", Revision: revision}
-	return s.do(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
+func (s *Sim) Prepare(ctx context.Context, epoch view.Epoch, hostName, revision string, t service.Template) error {
+	c := Command{Epoch: epoch, Host: hostName, Kind: "prepare", Revision: revision}
+	return s.sendAndWait(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
 }
 
-// Assign tells a host to keep an instance running for the assignment. e is the sender's leader term.
-func (s *Sim) Assign(ctx context.Context, e view.Epoch, hostName string, a service.Assignment) error {
-	c := Command{Epoch: e, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
-	return s.do(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
+// Assign tells a host to keep an instance running for the assignment.
+func (s *Sim) Assign(ctx context.Context, epoch view.Epoch, hostName string, a service.Assignment) error {
+	c := Command{Epoch: epoch, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
+	return s.sendAndWait(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
 }
 
-// Stop tells a host to drain and stop the instances of a slot (one replica), and then forget it.
-func (s *Sim) Stop(ctx context.Context, e view.Epoch, hostName string, st service.Stop) error {
-	c := Command{Epoch: e, Host: hostName, Kind: "stop", Slot: st.Slot}
-	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
+// Stop tells a host to drain and stop a slot's instances, and then to delete the slot.
+func (s *Sim) Stop(ctx context.Context, epoch view.Epoch, hostName string, st service.Stop) error {
+	c := Command{Epoch: epoch, Host: hostName, Kind: "stop", Slot: st.Slot}
+	return s.sendAndWait(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 
 // Release tells a host that is shutting down that it may stop its remaining instances and exit.
-func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r service.Release) error {
+func (s *Sim) Release(ctx context.Context, epoch view.Epoch, hostName string, r service.ExitPermission) error {
 	kind := "release"
 	if r.Empty {
 		kind = "release empty"
 	}
-	return s.do(ctx, Command{Epoch: e, Host: hostName, Kind: kind}, service.Assignment{}, func(h *simHost) {
+	return s.sendAndWait(ctx, Command{Epoch: epoch, Host: hostName, Kind: kind}, service.Assignment{}, func(h *simHost) {
 		if h.leaving {
 			for _, in := range h.instances() {
 				if r.Empty && in.State != fleet.InstanceExited {
@@ -218,11 +214,11 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 	})
 }
 
-// do sends command c to its host and waits for the result until ctx is done. If the host accepts c,
-// it runs effect. The assignment a is used only to look up the simulated [Behaviour].
-func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect func(*simHost)) error {
+// sendAndWait sends cmd to its host and waits for the result until ctx is done. If the host accepts
+// cmd, effect is called. assignment is used only to look up the simulated [Behaviour].
+func (s *Sim) sendAndWait(ctx context.Context, cmd Command, assignment service.Assignment, effect func(*simHost)) error {
 	result := make(chan error, 1)
-	if err := s.send(ctx, c, a, func(h *simHost) { result <- s.executeLocked(h, c, a, effect) }); err != nil {
+	if err := s.send(ctx, cmd, assignment, func(h *simHost) { result <- s.executeLocked(h, cmd, assignment, effect) }); err != nil {
 		return err
 	}
 	select {
@@ -234,26 +230,26 @@ func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect fu
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: %w", c.Host, ctx.Err())
+		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: %w", cmd.Host, ctx.Err())
 	}
 }
 
-// send simulates sending command c to its host. It calls deliver after the [Behaviour.CommandDelay]
-// configured for assignment a. If the host is stalled, delivery waits until it resumes.
-func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver func(*simHost)) error {
+// send simulates sending cmd to its host. It calls deliver after the assignment's
+// [Behaviour.CommandDelay]. If the host is stalled, delivery waits until it resumes.
+func (s *Sim) send(ctx context.Context, cmd Command, assignment service.Assignment, deliver func(*simHost)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h := s.hosts[c.Host]
+	h := s.hosts[cmd.Host]
 	if h == nil || !h.connected {
-		return errcode.New(errcode.Unavailable, "", "host %q is not connected", c.Host)
+		return errcode.New(errcode.Unavailable, "", "host %q is not connected", cmd.Host)
 	}
 	if err := ctx.Err(); err != nil {
-		return errcode.New(errcode.Unavailable, "", "cannot send to host %q: %w", c.Host, err)
+		return errcode.New(errcode.Unavailable, "", "cannot send to host %q: %w", cmd.Host, err)
 	}
-	delay := s.behave(c.Host, a).CommandDelay
+	delay := s.behaviourFor(cmd.Host, assignment).CommandDelay
 	switch {
 	case h.stalled:
-		h.waiting = append(h.waiting, func() { deliver(h) })
+		h.stalledCommands = append(h.stalledCommands, func() { deliver(h) })
 	case delay > 0:
 		time.AfterFunc(delay, func() {
 			s.mu.Lock()
@@ -266,26 +262,26 @@ func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver
 	return nil
 }
 
-// executeLocked logs command c and applies it to h by calling effect. It fails instead if h is down,
-// c comes from a former leader, or the [Behaviour] for assignment a says to reject it.
-func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect func(*simHost)) error {
+// executeLocked runs cmd on host h by calling effect. It returns an error instead if the host is
+// down, the command's epoch is outdated, or the assignment's [Behaviour] has a RejectReason.
+func (s *Sim) executeLocked(h *simHost, cmd Command, assignment service.Assignment, effect func(*simHost)) error {
 	if !h.running {
 		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)
 	}
-	verdict, err := h.fence.Evaluate(c.Epoch)
+	verdict, err := h.fence.Evaluate(cmd.Epoch)
 	if err == nil {
 		h.fence = verdict.Fence
-		if b := s.behave(h.Name, a); b.RejectReason != "" && (c.Kind == "prepare" || c.Kind == "assign") {
+		if b := s.behaviourFor(h.Name, assignment); b.RejectReason != "" && (cmd.Kind == "prepare" || cmd.Kind == "assign") {
 			err = errcode.New(cmp.Or(b.RejectCode, errcode.Invalid), "", "%s", b.RejectReason)
 		}
 	}
-	c.Err = err
-	s.log = append(s.log, c)
+	cmd.Err = err
+	s.commandLog = append(s.commandLog, cmd)
 	if err != nil {
 		return fmt.Errorf("host %q rejected the command: %w", h.Name, err)
 	}
 	effect(h)
-	s.notifyChangedLocked()
+	s.changed.Notify()
 	return nil
 }
 

@@ -13,7 +13,7 @@ import (
 // last report, and commands fail with errcode.Unavailable.
 func (s *Sim) Disconnect(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
-		h.freeze()
+		h.saveLastReport()
 		h.connected = false
 	})
 }
@@ -24,14 +24,14 @@ func (s *Sim) Connect(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		if !h.running {
 			h.running = true
-			h.adopt()
-			for _, sl := range h.slots {
-				s.reconcileLocked(h, sl)
+			h.adoptProcesses()
+			for _, slot := range h.slots {
+				s.reconcileLocked(h, slot)
 			}
 		}
 		h.connected, h.stalled, h.reported, h.forgotten, h.leaving, h.left = true, false, true, false, false, false
-		waiting := h.waiting
-		h.waiting = nil
+		waiting := h.stalledCommands
+		h.stalledCommands = nil
 		for _, deliver := range waiting {
 			deliver()
 		}
@@ -41,7 +41,7 @@ func (s *Sim) Connect(hostName string) {
 // Stall keeps the host connected, but delays its commands and reports until Connect.
 func (s *Sim) Stall(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
-		h.freeze()
+		h.saveLastReport()
 		h.stalled = true
 	})
 }
@@ -49,7 +49,7 @@ func (s *Sim) Stall(hostName string) {
 // Crash kills the host process and leaves its instances running.
 func (s *Sim) Crash(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
-		h.freeze()
+		h.saveLastReport()
 		h.connected, h.running = false, false
 	})
 }
@@ -64,14 +64,13 @@ func (s *Sim) FinishLeaving(hostName string) {
 	s.updateHost(hostName, s.finishLeavingLocked)
 }
 
-// SetUnschedulable makes the host report that it accepts no new instances. An empty reason clears
-// this.
+// SetUnschedulable makes the host report that it accepts no new instances. Pass "" to undo this.
 func (s *Sim) SetUnschedulable(hostName, reason string) {
 	s.updateHost(hostName, func(h *simHost) { h.unschedulableReason = reason })
 }
 
-// KilledOnRelease returns the IDs of instances that were killed because the controller let their host
-// shut down in the belief that it had none left.
+// KilledOnRelease returns the IDs of instances that died because the controller wrongly considered
+// their host empty and let it shut down.
 func (s *Sim) KilledOnRelease() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,14 +79,14 @@ func (s *Sim) KilledOnRelease() []string {
 
 func (s *Sim) finishLeavingLocked(h *simHost) {
 	s.killAllLocked(h)
-	h.freeze()
+	h.saveLastReport()
 	h.connected, h.running, h.left, h.lastReport = false, false, true, nil
 }
 
 // PowerOff kills the host and all its instances. After Connect, the host starts replacements.
 func (s *Sim) PowerOff(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
-		h.freeze()
+		h.saveLastReport()
 		h.connected, h.running = false, false
 		s.killAllLocked(h)
 	})
@@ -103,12 +102,12 @@ func (s *Sim) Kill(instance string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.hosts {
-		for _, sl := range h.slots {
-			for _, p := range sl.procs {
+		for _, slot := range h.slots {
+			for _, p := range slot.procs {
 				if p.inst.ID == instance && p.running() {
-					s.exitLocked(h, sl, p, "signal: killed")
-					s.reconcileLocked(h, sl)
-					s.notifyChangedLocked()
+					s.exitLocked(h, slot, p, "signal: killed")
+					s.reconcileLocked(h, slot)
+					s.changed.Notify()
 					return
 				}
 			}
@@ -137,24 +136,24 @@ func (s *Sim) updateHost(hostName string, f func(*simHost)) {
 	defer s.mu.Unlock()
 	if h := s.hosts[hostName]; h != nil {
 		f(h)
-		s.notifyChangedLocked()
+		s.changed.Notify()
 	}
 }
 
-// freeze saves the host's current instances, which the controller keeps seeing while the host is
+// saveLastReport saves the host's current instances, which the controller keeps seeing while the host is
 // unreachable. It does nothing if the host is already disconnected or stalled.
-func (h *simHost) freeze() {
+func (h *simHost) saveLastReport() {
 	if h.connected && !h.stalled {
 		h.lastReport, h.lastSeen = h.instances(), time.Now()
 	}
 }
 
-// adopt simulates a restarted host taking over the processes that survived its crash.
-func (h *simHost) adopt() {
-	for _, sl := range h.slots {
-		for _, p := range sl.procs {
+// adoptProcesses simulates a restarted host taking over the processes that survived its crash.
+func (h *simHost) adoptProcesses() {
+	for _, slot := range h.slots {
+		for _, p := range slot.procs {
 			p.inst.Adopted = true
-			p.retiring = false
+			p.draining = false
 			if p.inst.State == fleet.InstanceLive {
 				p.liveSince = time.Now()
 			}

@@ -11,54 +11,53 @@ import (
 // InstanceObserver receives the instance updates that real hosts send to gateways. Its methods run
 // with the Sim's lock held and must not call the Sim.
 type InstanceObserver interface {
-	// Offered is called when an instance can start serving the gateway request queue named group.
-	Offered(i fleet.Instance, group string)
-	// Withdrawn is called when an instance stops accepting new requests.
-	Withdrawn(instance string)
-	// Exited is called with the time spent draining, which is negative for an unexpected exit.
-	Exited(instance string, drained time.Duration)
+	// OnOffer is called when an instance can start serving the request group.
+	OnOffer(i fleet.Instance, group string)
+	// OnWithdraw is called when an instance stops accepting new requests.
+	OnWithdraw(instance string)
+	// OnExit is called when an instance exits. drainTime is negative if the exit was unexpected.
+	OnExit(instance string, drainTime time.Duration)
 	// Busy reports whether the instance has requests in flight.
 	Busy(instance string) bool
 }
 
-// SetObserver sends future instance updates to p. From then on, a draining instance exits once p
-// reports that it has no requests in flight, or its drain timeout expires.
-func (s *Sim) SetObserver(p InstanceObserver) {
+// SetObserver sends future instance updates to observer. A draining instance then waits, up to its
+// drain timeout, until observer reports that it has no requests in flight.
+func (s *Sim) SetObserver(observer InstanceObserver) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.observer = p
+	s.observer = observer
 }
 
 const drainCheckInterval = 50 * time.Millisecond
 
-func (s *Sim) markLiveLocked(sl *simSlot, p *simProc) {
+func (s *Sim) markLiveLocked(slot *simSlot, p *simProc) {
 	p.inst.State, p.inst.Detail, p.liveSince = fleet.InstanceLive, service.DetailWithPreviousExit("", p.previousExit), time.Now()
 	if s.observer != nil {
-		s.observer.Offered(p.inst, sl.assignment.Group)
+		s.observer.OnOffer(p.inst, slot.assignment.Group)
 	}
 }
 
-// retireLocked stops new requests to p and lets it drain for at most the given duration.
-func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Duration) {
-	p.retiring, p.retired = true, time.Now()
+// startDrainLocked stops new requests to process p, and gives it until timeout to finish the rest.
+func (s *Sim) startDrainLocked(h *simHost, slot *simSlot, p *simProc, timeout time.Duration) {
+	p.draining, p.drainStartedAt = true, time.Now()
 	p.inst.State = fleet.InstanceDraining
 	p.liveSince = time.Time{}
 	if s.observer != nil {
-		s.observer.Withdrawn(p.inst.ID)
+		s.observer.OnWithdraw(p.inst.ID)
 	}
-	s.drainLocked(h, sl, p, drain, max(min(p.behaviour.DrainFor, drain), time.Millisecond))
+	s.exitWhenDrainedLocked(h, slot, p, timeout, max(min(p.behaviour.DrainFor, timeout), time.Millisecond))
 }
 
-// drainLocked makes process p exit once it has no requests in flight or has been draining for longer
-// than the timeout drain. wait is the delay before it first checks.
-func (s *Sim) drainLocked(h *simHost, sl *simSlot, p *simProc, drain, wait time.Duration) {
-	s.schedule(h, sl, p, wait, func() {
+// exitWhenDrainedLocked schedules process p to exit once it is idle or its drain timeout expires.
+func (s *Sim) exitWhenDrainedLocked(h *simHost, slot *simSlot, p *simProc, timeout, firstCheckDelay time.Duration) {
+	s.schedule(h, slot, p, firstCheckDelay, func() {
 		switch {
 		case !h.running:
-		case s.observer != nil && s.observer.Busy(p.inst.ID) && time.Since(p.retired) < drain:
-			s.drainLocked(h, sl, p, drain, drainCheckInterval)
+		case s.observer != nil && s.observer.Busy(p.inst.ID) && time.Since(p.drainStartedAt) < timeout:
+			s.exitWhenDrainedLocked(h, slot, p, timeout, drainCheckInterval)
 		default:
-			s.exitLocked(h, sl, p, "signal: terminated")
+			s.exitLocked(h, slot, p, "signal: terminated")
 		}
 	})
 }
@@ -67,23 +66,23 @@ func (s *Sim) notifyExitLocked(p *simProc) {
 	if s.observer == nil {
 		return
 	}
-	drained := time.Duration(-1)
-	if p.retiring {
-		drained = time.Since(p.retired)
+	drainTime := time.Duration(-1)
+	if p.draining {
+		drainTime = time.Since(p.drainStartedAt)
 	}
-	s.observer.Exited(p.inst.ID, drained)
+	s.observer.OnExit(p.inst.ID, drainTime)
 }
 
 // killAllLocked removes all of a host's processes without draining them.
 func (s *Sim) killAllLocked(h *simHost) {
-	for _, sl := range h.slots {
-		for _, p := range slices.Clone(sl.procs) {
+	for _, slot := range h.slots {
+		for _, p := range slices.Clone(slot.procs) {
 			for _, t := range p.timers {
 				t.Stop()
 			}
-			p.retiring = false
+			p.draining = false
 			s.notifyExitLocked(p)
 		}
-		sl.procs = nil
+		slot.procs = nil
 	}
 }

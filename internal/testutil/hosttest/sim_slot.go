@@ -11,28 +11,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// simSlot is one replica of a revision on a simulated host, and lasts across process restarts. It has
-// up to two running processes (during a replacement), plus the last one that exited.
+// simSlot is a slot on a simulated host. It normally has one running process, and two during a
+// replacement.
 type simSlot struct {
-	assignment service.Assignment
-	stopped    bool
-	drain      time.Duration // drain timeout from the stop command
-	procs      []*simProc    // oldest first; an exited one stays until the next starts
-	restarts   int
-	backoff    time.Duration
-	pending    *time.Timer // the scheduled restart, or nil
+	assignment   service.Assignment
+	stopped      bool
+	drainTimeout time.Duration // from the stop command
+	procs        []*simProc    // oldest first; an exited one stays until the next starts
+	restarts     int
+	backoff      time.Duration
+	restartTimer *time.Timer // nil if no restart is scheduled
 }
 
 // simProc is the simulated process of one instance.
 type simProc struct {
-	inst         fleet.Instance
-	behaviour    Behaviour
-	template     service.Template
-	liveSince    time.Time // zero means not live
-	retiring     bool      // draining before a planned stop
-	retired      time.Time // when draining started
-	previousExit string    // exit status of the slot's previous process
-	timers       []*time.Timer
+	inst           fleet.Instance
+	behaviour      Behaviour
+	template       service.Template
+	liveSince      time.Time // zero means not live
+	draining       bool      // draining before a planned stop
+	drainStartedAt time.Time
+	previousExit   string // exit status of the slot's previous process
+	timers         []*time.Timer
 }
 
 func (p *simProc) snapshot() fleet.Instance {
@@ -46,53 +46,53 @@ func (p *simProc) snapshot() fleet.Instance {
 func (p *simProc) running() bool { return p.inst.State != fleet.InstanceExited }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
-	sl := h.slots[a.Slot]
-	if sl == nil {
-		sl = &simSlot{assignment: a}
-		h.slots[a.Slot] = sl
+	slot := h.slots[a.Slot]
+	if slot == nil {
+		slot = &simSlot{assignment: a}
+		h.slots[a.Slot] = slot
 	}
-	reset := sl.stopped || a.RevisionUID != sl.assignment.RevisionUID
-	if a.RestartGeneration > sl.assignment.RestartGeneration || reset {
-		sl.restarts, sl.backoff = 0, 0
+	reset := slot.stopped || a.RevisionUID != slot.assignment.RevisionUID
+	if a.RestartGeneration > slot.assignment.RestartGeneration || reset {
+		slot.restarts, slot.backoff = 0, 0
 	}
-	if a.RestartGeneration >= sl.assignment.RestartGeneration || reset {
-		sl.assignment = a
+	if a.RestartGeneration >= slot.assignment.RestartGeneration || reset {
+		slot.assignment = a
 	}
-	sl.stopped = false
-	s.reconcileLocked(h, sl)
+	slot.stopped = false
+	s.reconcileLocked(h, slot)
 }
 
 func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
-	sl := h.slots[st.Slot]
-	if sl == nil || st.RevisionUID != sl.assignment.RevisionUID {
+	slot := h.slots[st.Slot]
+	if slot == nil || st.RevisionUID != slot.assignment.RevisionUID {
 		return
 	}
-	sl.stopped, sl.drain = true, st.Drain
-	sl.drain = cmp.Or(sl.drain, 30*time.Second)
-	s.reconcileLocked(h, sl)
+	slot.stopped, slot.drainTimeout = true, st.Drain
+	slot.drainTimeout = cmp.Or(slot.drainTimeout, 30*time.Second)
+	s.reconcileLocked(h, slot)
 }
 
-// reconcileLocked starts or stops the processes of replica sl to match what the controller assigned.
-func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
-	if h.slots[sl.assignment.Slot] != sl || !h.running {
+// reconcileLocked starts or stops the slot's processes to match its assignment.
+func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
+	if h.slots[slot.assignment.Slot] != slot || !h.running {
 		return
 	}
-	if sl.stopped {
-		s.drainSlotLocked(h, sl)
+	if slot.stopped {
+		s.drainSlotLocked(h, slot)
 		return
 	}
 	var current, old *simProc
 	alive := 0
-	exclusive := sl.assignment.Template.Handover == service.HandoverExclusive
-	for _, p := range slices.Clone(sl.procs) {
-		other := p.inst.RevisionUID != sl.assignment.RevisionUID
+	exclusive := slot.assignment.Template.Handover == service.HandoverExclusive
+	for _, p := range slices.Clone(slot.procs) {
+		other := p.inst.RevisionUID != slot.assignment.RevisionUID
 		switch {
 		case !p.running():
 			continue
-		case p.retiring:
-		case other, exclusive && p.inst.RestartGeneration != sl.assignment.RestartGeneration:
-			s.retireLocked(h, sl, p, drainTimeout(p.template))
-		case p.inst.RestartGeneration == sl.assignment.RestartGeneration:
+		case p.draining:
+		case other, exclusive && p.inst.RestartGeneration != slot.assignment.RestartGeneration:
+			s.startDrainLocked(h, slot, p, drainTimeout(p.template))
+		case p.inst.RestartGeneration == slot.assignment.RestartGeneration:
 			current = p
 		default:
 			old = p
@@ -102,18 +102,18 @@ func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
 	if exclusive && current == nil && alive > 0 {
 		return
 	}
-	if current == nil && alive < 2 && sl.pending == nil {
-		s.startProcessLocked(h, sl)
+	if current == nil && alive < 2 && slot.restartTimer == nil {
+		s.startProcessLocked(h, slot)
 		return
 	}
 	if current == nil || old == nil || current.inst.State != fleet.InstanceLive {
 		return
 	}
-	if wait := sl.assignment.MinReady - time.Since(current.liveSince); wait > 0 {
-		s.schedule(h, sl, current, wait, func() {})
+	if wait := slot.assignment.MinReady - time.Since(current.liveSince); wait > 0 {
+		s.schedule(h, slot, current, wait, func() {})
 		return
 	}
-	s.retireLocked(h, sl, old, drainTimeout(sl.assignment.Template))
+	s.startDrainLocked(h, slot, old, drainTimeout(slot.assignment.Template))
 }
 
 func drainTimeout(t service.Template) time.Duration {
@@ -123,106 +123,98 @@ func drainTimeout(t service.Template) time.Duration {
 	return t.Drain
 }
 
-// drainSlotLocked gracefully stops the processes of replica sl, and deletes sl once all have exited.
-func (s *Sim) drainSlotLocked(h *simHost, sl *simSlot) {
-	if sl.pending != nil {
-		sl.pending.Stop()
-		sl.pending = nil
+// drainSlotLocked gracefully stops the slot's processes, and deletes the slot once all have exited.
+func (s *Sim) drainSlotLocked(h *simHost, slot *simSlot) {
+	if slot.restartTimer != nil {
+		slot.restartTimer.Stop()
+		slot.restartTimer = nil
 	}
-	for _, p := range slices.Clone(sl.procs) {
-		if p.running() && !p.retiring {
-			s.retireLocked(h, sl, p, sl.drain)
+	for _, p := range slices.Clone(slot.procs) {
+		if p.running() && !p.draining {
+			s.startDrainLocked(h, slot, p, slot.drainTimeout)
 		}
 	}
-	if !slices.ContainsFunc(sl.procs, (*simProc).running) {
-		delete(h.slots, sl.assignment.Slot)
+	if !slices.ContainsFunc(slot.procs, (*simProc).running) {
+		delete(h.slots, slot.assignment.Slot)
 	}
 }
 
-func (s *Sim) startProcessLocked(h *simHost, sl *simSlot) {
+func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	s.started++
-	a := sl.assignment
+	a := slot.assignment
 	port := 20000 + s.started%12000
-	p := &simProc{behaviour: s.behave(h.Name, a), template: a.Template, inst: fleet.Instance{
+	p := &simProc{behaviour: s.behaviourFor(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 		Host: h.Name, Zone: h.Zone, Address: fmt.Sprintf("127.0.0.1:%d", port), RestartGeneration: a.RestartGeneration,
-		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: sl.restarts,
+		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts,
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	if p.behaviour.WrongPort != 0 {
 		p.inst.Detail = fmt.Sprintf("listens on 127.0.0.1:%d, not on its PORT %d", p.behaviour.WrongPort, port)
 	}
-	if last := slices.IndexFunc(sl.procs, func(q *simProc) bool {
+	if last := slices.IndexFunc(slot.procs, func(q *simProc) bool {
 		return !q.running() && q.inst.RevisionUID == a.RevisionUID
 	}); last >= 0 {
-		p.previousExit = sl.procs[last].inst.Detail
+		p.previousExit = slot.procs[last].inst.Detail
 		p.inst.PreviousExit = p.previousExit
 		p.inst.Detail = service.DetailWithPreviousExit(p.inst.Detail, p.previousExit)
 	}
-	sl.procs = append(slices.DeleteFunc(sl.procs, func(q *simProc) bool { return !q.running() }), p)
+	slot.procs = append(slices.DeleteFunc(slot.procs, func(q *simProc) bool { return !q.running() }), p)
 	if p.behaviour.ExitAfter > 0 {
-		s.schedule(h, sl, p, p.behaviour.ExitAfter, func() { s.exitLocked(h, sl, p, exitStatus(p.behaviour)) })
+		s.schedule(h, slot, p, p.behaviour.ExitAfter, func() { s.exitLocked(h, slot, p, cmp.Or(p.behaviour.ExitStatus, "exit status 1")) })
 	}
 	if p.behaviour.WrongPort == 0 && !p.behaviour.NeverListens {
-		s.becomeLiveLater(h, sl, p)
+		s.markLiveAfterStartupLocked(h, slot, p)
 	}
 }
 
-func exitStatus(b Behaviour) string {
-	if b.ExitStatus == "" {
-		return "exit status 1"
-	}
-	return b.ExitStatus
-}
-
-func (s *Sim) becomeLiveLater(h *simHost, sl *simSlot, p *simProc) {
+func (s *Sim) markLiveAfterStartupLocked(h *simHost, slot *simSlot, p *simProc) {
 	live := func() {
 		if p.inst.State == fleet.InstanceStarting {
-			s.markLiveLocked(sl, p)
+			s.markLiveLocked(slot, p)
 		}
 	}
 	if p.behaviour.ReadyAfter > 0 {
-		s.schedule(h, sl, p, p.behaviour.ReadyAfter, live)
+		s.schedule(h, slot, p, p.behaviour.ReadyAfter, live)
 		return
 	}
 	live()
-	s.reconcileLocked(h, sl)
+	s.reconcileLocked(h, slot)
 }
 
-// schedule waits for d in the background. If process p is still running, it then calls f and starts
-// or stops the processes of replica sl as needed.
-func (s *Sim) schedule(h *simHost, sl *simSlot, p *simProc, d time.Duration, f func()) {
-	p.timers = append(p.timers, time.AfterFunc(d, func() {
+// schedule calls f after delay and then reconciles the slot. It is cancelled if process p exits.
+func (s *Sim) schedule(h *simHost, slot *simSlot, p *simProc, delay time.Duration, f func()) {
+	p.timers = append(p.timers, time.AfterFunc(delay, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if !p.running() {
 			return
 		}
 		f()
-		s.reconcileLocked(h, sl)
-		s.notifyChangedLocked()
+		s.reconcileLocked(h, slot)
+		s.changed.Notify()
 	}))
 }
 
 // exitLocked marks a process as exited, and schedules a restart if the exit was unexpected.
-func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
+func (s *Sim) exitLocked(h *simHost, slot *simSlot, p *simProc, status string) {
 	p.inst.State, p.inst.ExitStatus, p.inst.Detail = fleet.InstanceExited, status, status
 	p.inst.HostError = p.behaviour.HostError
 	for _, t := range p.timers {
 		t.Stop()
 	}
 	s.notifyExitLocked(p)
-	if p.retiring {
-		sl.procs = slices.DeleteFunc(sl.procs, func(q *simProc) bool { return q == p })
+	if p.draining {
+		slot.procs = slices.DeleteFunc(slot.procs, func(q *simProc) bool { return q == p })
 		return
 	}
-	sl.restarts++
-	sl.backoff = retry.Double(sl.backoff, initialBackoff, maxBackoff)
-	sl.pending = time.AfterFunc(sl.backoff, func() {
+	slot.restarts++
+	slot.backoff = retry.Double(slot.backoff, initialBackoff, maxBackoff)
+	slot.restartTimer = time.AfterFunc(slot.backoff, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		sl.pending = nil
-		s.reconcileLocked(h, sl)
-		s.notifyChangedLocked()
+		slot.restartTimer = nil
+		s.reconcileLocked(h, slot)
+		s.changed.Notify()
 	})
 }

@@ -17,7 +17,7 @@ type Hosts interface {
 	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
 	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
 	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
-	Release(ctx context.Context, e view.Epoch, host string, r service.Release) error
+	Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
 }
 
 // Program names a test workload. Every Harness must support the following programs.
@@ -114,7 +114,7 @@ func (f *fixture) stop(t *testing.T, slot string) {
 	}
 }
 
-// instances returns the instances that the default host reports for a slot (one replica).
+// instances returns the instances that the default host reports for a slot.
 func (f *fixture) instances(slot string) []fleet.Instance {
 	var out []fleet.Instance
 	for _, st := range f.Hosts.States() {
@@ -130,21 +130,21 @@ func (f *fixture) instances(slot string) []fleet.Instance {
 // awaitTimeout is generous, to allow for heavily loaded machines.
 const awaitTimeout = 30 * time.Second
 
-// await waits until the instances of a slot (one replica) satisfy ok, and returns them. On timeout it
-// fails the test, naming desc. It also polls, because LiveFor grows without a notification.
-func (f *fixture) await(t *testing.T, slot, desc string, ok func([]fleet.Instance) bool) []fleet.Instance {
+// await waits until the slot's instances satisfy condition, and returns them. On timeout it fails the
+// test with a message that includes desc.
+func (f *fixture) await(t *testing.T, slot, desc string, condition func([]fleet.Instance) bool) []fleet.Instance {
 	t.Helper()
 	deadline := time.Now().Add(awaitTimeout)
 	for {
 		changed := f.Hosts.Changed()
 		got := f.instances(slot)
-		if ok(got) {
+		if condition(got) {
 			return got
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("slot %s: no %s within %v, have %+v", slot, desc, awaitTimeout, got)
+			t.Fatalf("slot %[1]s: timed out after %[3]v waiting for %[2]s; instances: %+[4]v", slot, desc, awaitTimeout, got)
 		}
-		timer := time.NewTimer(20 * time.Millisecond)
+		timer := time.NewTimer(20 * time.Millisecond) // LiveFor grows without a notification
 		select {
 		case <-changed:
 		case <-timer.C:

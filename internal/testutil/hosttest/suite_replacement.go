@@ -15,11 +15,10 @@ func withRevisionUID(uid string, a service.Assignment) service.Assignment {
 }
 
 // testNewUIDReplacesProcess checks that a host stops a deleted service's process when a recreated
-// service (with a new revision UID) reuses its replica name. That must hold however often the old
-// service was restarted, and even if the new process never becomes ready.
+// service reuses its slot with a new revision UID.
 func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
 	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
-	old.RestartGeneration = 3
+	old.RestartGeneration = 3 // higher than the replacement's, which also never becomes ready
 	f.assign(t, old)
 	first := f.awaitLive(t, old.Slot)
 	if first.RevisionUID != "old" {
@@ -63,7 +62,7 @@ func testExclusiveRestartStopsOldProcessFirst(t *testing.T, f *fixture) {
 	})
 }
 
-// testStopIgnoresOtherUID checks that a stop meant for a deleted revision spares its namesake.
+// testStopIgnoresOtherUID checks that a host ignores a stop command with the wrong revision UID.
 func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	a := withRevisionUID("new", f.assignment(Serves, "hello-00001.0"))
 	f.assign(t, a)

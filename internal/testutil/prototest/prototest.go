@@ -12,10 +12,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-// Newer makes m look as if a newer server had sent it, and returns m. It sets every field, uses
-// undefined enum values, and adds an unknown field to m and each nested message. It fails the test on
-// fields whose encoding order is not stable.
-func Newer[M proto.Message](t testing.TB, m M) M {
+// FillAsNewerServer fills m as a later version of the server might, and returns m. It sets every
+// field, uses undefined enum values and adds unknown fields. It fails the test if m has a field with
+// no stable encoding order, such as a oneof.
+func FillAsNewerServer[M proto.Message](t testing.TB, m M) M {
 	r := m.ProtoReflect()
 	for i := range r.Descriptor().Fields().Len() {
 		switch f := r.Descriptor().Fields().Get(i); {
@@ -38,12 +38,11 @@ func Newer[M proto.Message](t testing.TB, m M) M {
 	return m
 }
 
-// sampleValue returns a non-default value for field f. If f is a message field, the argument zero
-// must be an empty message, which is populated and returned.
-func sampleValue(t testing.TB, f protoreflect.FieldDescriptor, zero protoreflect.Value) protoreflect.Value {
+// sampleValue returns a non-default value for field f. For a message field, it fills in emptyValue.
+func sampleValue(t testing.TB, f protoreflect.FieldDescriptor, emptyValue protoreflect.Value) protoreflect.Value {
 	if f.Message() != nil {
-		Newer(t, zero.Message().Interface())
-		return zero
+		FillAsNewerServer(t, emptyValue.Message().Interface())
+		return emptyValue
 	}
 	n := f.Number()
 	return protoreflect.ValueOf(map[string]any{
@@ -61,10 +60,10 @@ func Bytes(t testing.TB, m proto.Message) []byte {
 	return b
 }
 
-// NewerView returns a complete view of service as a newer server might send it; see [Newer]. Its
-// digest comes from the protobuf library's encoding, so it can check Fairlead's own encoder.
+// NewerView returns a view as a later version of the server might send it. Its digest is computed
+// from the protobuf library's encoding, so tests can use it to check Fairlead's own encoder.
 func NewerView(t testing.TB, service string) *pb.ViewChange {
-	e, z, a := Newer(t, &pb.Endpoint{}), Newer(t, &pb.ZoneStatus{}), Newer(t, &pb.ViewAttributes{})
+	e, z, a := FillAsNewerServer(t, &pb.Endpoint{}), FillAsNewerServer(t, &pb.ZoneStatus{}), FillAsNewerServer(t, &pb.ViewAttributes{})
 	a.AllowedCallers = []string{"caller/*", "relay/*"}
 	p := &pb.ViewChange{Service: service}
 	var d viewdiff.Digest

@@ -56,9 +56,9 @@ func setUpTempDirAndReaper() error {
 	return os.Setenv("TMPDIR", dir)
 }
 
-// startReaper starts a process that, once fd is closed, kills every process that mentions dir. fd is
-// a raw descriptor because the garbage collector could close an *os.File early.
-func startReaper(dir string) (fd int, err error) {
+// startReaper starts the reaper process for the tests' temporary directory. Closing the returned
+// descriptor triggers the reaper. It is not an *os.File, which the garbage collector could close.
+func startReaper(tempDir string) (fd int, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return -1, err
@@ -69,7 +69,7 @@ func startReaper(dir string) (fd int, err error) {
 	}
 	r := os.NewFile(uintptr(pipe[0]), "reaper pipe")
 	defer r.Close()
-	cmd := exec.Command(self, reaperArg, dir)
+	cmd := exec.Command(self, reaperArg, tempDir)
 	cmd.Stdin, cmd.Env = r, []string{}                   // hide it from other reapers
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // survive signals to the tests' process group
 	if err := cmd.Start(); err != nil {
@@ -78,29 +78,27 @@ func startReaper(dir string) (fd int, err error) {
 	return pipe[1], nil
 }
 
-// reap waits for the test binary to exit and then kills its descendants. It rescans until none are
-// left, because they may fork in the meantime. A non-empty dir is preserved for debugging.
-func reap(dir string) {
+// reap waits for the test binary to exit, then kills every process whose environment or command line
+// contains tempDir, the tests' temporary directory.
+func reap(tempDir string) {
 	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
 		fmt.Fprintln(os.Stderr, "reaper:", err)
 	}
-	for emptyScans := 0; emptyScans < 3; emptyScans++ {
-		if killMatching(dir) > 0 {
+	for emptyScans := 0; emptyScans < 3; emptyScans++ { // processes may fork during a scan
+		if killMatching(tempDir) > 0 {
 			emptyScans = -1
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	_ = os.Remove(dir)
+	_ = os.Remove(tempDir) // fails if files remain, which preserves them for debugging
 }
 
-// killMatching kills the processes whose environment or command line contains dir, and returns their
-// number.
-func killMatching(dir string) int {
+// killMatching kills the processes whose environment or command line contains dir.
+func killMatching(dir string) (killed int) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return 0
 	}
-	n := 0
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil || pid == os.Getpid() {
@@ -109,10 +107,10 @@ func killMatching(dir string) int {
 		for _, file := range []string{"environ", "cmdline"} {
 			b, err := os.ReadFile(filepath.Join("/proc", e.Name(), file))
 			if err == nil && bytes.Contains(b, []byte(dir)) && syscall.Kill(pid, syscall.SIGKILL) == nil {
-				n++
+				killed++
 				break
 			}
 		}
 	}
-	return n
+	return killed
 }

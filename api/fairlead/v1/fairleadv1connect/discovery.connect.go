@@ -127,7 +127,7 @@ type DiscoveryAPIServiceClient interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
-	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
+	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)
@@ -446,7 +446,7 @@ type DiscoveryAPIServiceHandler interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
-	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
+	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)

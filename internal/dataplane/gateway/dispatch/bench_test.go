@@ -15,9 +15,9 @@ import (
 func benchQueue(instances, credits int) *dispatch.Queue {
 	q := dispatch.NewQueue()
 	q.SetRandom(rand.NewPCG(1, 1))
-	q.SetRules(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []routetable.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Untagged: true})
+	q.SetRules(&dispatch.Rules{TableVersion: view.Version{Incarnation: "7f", Counter: 1}, Splits: []routetable.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Untagged: true})
 	for i := range instances {
-		q.Offer(fmt.Sprintf("i%03d", i), "r", "", credits)
+		q.AddCredits(fmt.Sprintf("i%03d", i), "r", "", credits)
 	}
 	return q
 }
@@ -30,7 +30,7 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 				q := benchQueue(n, 100)
 				if load == "busy" {
 					for range n * 50 {
-						q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)
+						q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)
 					}
 				}
 				var mu sync.Mutex
@@ -39,10 +39,10 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 					r := &dispatch.Request{Deadline: time.Hour}
 					for pb.Next() {
 						mu.Lock()
-						in := q.Arrive(r, 0)[0].Instance
+						inst := q.Submit(r, 0)[0].Instance
 						mu.Unlock()
 						mu.Lock()
-						q.Release(in)
+						q.Release(inst)
 						mu.Unlock()
 					}
 				})
@@ -55,18 +55,18 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 func BenchmarkEnd_DispatchesQueuedRequest(b *testing.B) {
 	q := benchQueue(1, 1)
 	now := time.Duration(0)
-	held := q.Arrive(&dispatch.Request{Deadline: time.Hour}, now)[0].Instance
+	held := q.Submit(&dispatch.Request{Deadline: time.Hour}, now)[0].Instance
 	reqs := make([]dispatch.Request, 100)
 	for i := range reqs {
 		reqs[i].Deadline = time.Hour
-		q.Arrive(&reqs[i], now)
+		q.Submit(&reqs[i], now)
 	}
 	b.ReportAllocs()
 	for b.Loop() {
 		r := q.Release(held)[0].Request
 		now++
 		r.Arrived = now
-		q.Arrive(r, now)
+		q.Submit(r, now)
 	}
 }
 
@@ -79,7 +79,7 @@ func BenchmarkArriveGrantEndWhileOneRamps(b *testing.B) {
 			r := &dispatch.Request{Deadline: time.Hour}
 			b.ReportAllocs()
 			for b.Loop() {
-				q.Release(q.Arrive(r, 0)[0].Instance)
+				q.Release(q.Submit(r, 0)[0].Instance)
 			}
 		})
 	}

@@ -4,23 +4,23 @@ package dispatch
 type Verb uint8
 
 const (
-	// Grant assigns Request to Instance. It uses one credit (capacity for one concurrent request).
+	// Grant assigns Request to Instance, using one credit.
 	Grant Verb = iota + 1
 	// Reject fails Request for Reason.
 	Reject
-	// Displace hands Request back because the route table no longer sends it to this queue. The caller
-	// selects another queue and calls Rejoin.
-	Displace
-	// Return gives N credits of Instance back to its host.
-	Return
-	// Refuse notifies the host that Instance refused a connection and that N credits were discarded.
-	Refuse
+	// Reroute means that the route table no longer sends Request to this queue. The caller selects
+	// another queue and calls Resubmit.
+	Reroute
+	// ReturnCredits gives N credits of Instance back to its host.
+	ReturnCredits
+	// ReportRefused tells the host that Instance refused a connection and N credits were discarded.
+	ReportRefused
 	// Withdraw confirms to the host that Instance gets no new requests.
 	Withdraw
 	// Close closes all connections to Instance, whose process has exited.
 	Close
-	// Demand tells hosts that N requests are queued because no instance has spare capacity.
-	Demand
+	// ReportDemand tells hosts that N requests are waiting for credits.
+	ReportDemand
 )
 
 func (v Verb) String() string {
@@ -43,9 +43,9 @@ func (r Reason) String() string { return [...]string{"none", "full", "deadline"}
 type Command struct {
 	Verb     Verb
 	Reason   Reason
-	N        int // request capacity given up or, for Demand, the queue's length
+	N        int // number of credits; for ReportDemand, number of queued requests
 	Request  *Request
 	Instance *Instance
-	// Rules are the rules under which a Grant was issued.
+	// Rules are the routing rules that were in effect when Request was assigned to Instance.
 	Rules *Rules
 }

@@ -1,106 +1,104 @@
 package dispatch
 
-// Register adds an instance to the queue. It gets no requests until [Queue.Offer] adds capacity.
-func (q *Queue) Register(in *Instance) { q.instances[in.ID] = in }
+// Register adds an instance to the queue. It gets no requests until [Queue.AddCredits] is called.
+func (q *Queue) Register(inst *Instance) { q.instances[inst.ID] = inst }
 
-// Offer applies a host's announcement that instance id can take grant more concurrent requests. It
-// creates the instance or clears its Refused state as needed. If the instance is terminating, the
-// capacity goes straight back to its host.
-func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, []Command) {
+// AddCredits adds n credits to an instance, creating the instance or ending its suspension as needed.
+// Credits for a terminating instance go straight back to its host. The caller must execute the
+// returned commands.
+func (q *Queue) AddCredits(id, revision, revisionUID string, n int) (*Instance, []Command) {
 	q.resetCommands()
-	grant = max(0, grant)
-	in := q.instances[id]
-	if in == nil {
-		in = &Instance{ID: id, Revision: revision, RevisionUID: revisionUID}
-		q.instances[id] = in
+	n = max(0, n)
+	inst := q.instances[id]
+	if inst == nil {
+		inst = &Instance{ID: id, Revision: revision, RevisionUID: revisionUID}
+		q.instances[id] = inst
 	}
-	if in.state == Terminating {
-		if grant > 0 {
-			q.appendCommand(Command{Verb: Return, Instance: in, N: grant})
+	if inst.state == Terminating {
+		if n > 0 {
+			q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: n})
 		}
-		return in, q.appendCommand(Command{Verb: Withdraw, Instance: in})
+		return inst, q.appendCommand(Command{Verb: Withdraw, Instance: inst})
 	}
-	in.owned += grant
-	in.owed = max(0, in.owed-grant)
-	if in.state == Live && in.selectable && !q.failingOpen {
-		q.free += grant
+	inst.credits += n
+	inst.creditsToReturn = max(0, inst.creditsToReturn-n)
+	if inst.state == Live && inst.selectable && !q.failingOpen {
+		q.freeCredits += n
 	} else {
-		in.state = Live
+		inst.state = Live
 		q.updateSelectable()
 	}
-	return in, q.dispatch()
+	return inst, q.dispatch()
 }
 
-// Terminate stops dispatching to an instance and gives its request capacity (credits) back to its
-// host: unused credits immediately, and the rest as requests finish.
+// Terminate stops dispatching to an instance. Its credits go back to its host as soon as they are
+// unused. The caller must execute the returned commands.
 func (q *Queue) Terminate(id string) []Command {
 	q.resetCommands()
-	in := q.instances[id]
-	if in == nil {
+	inst := q.instances[id]
+	if inst == nil {
 		return nil
 	}
-	if n := in.idleCredits(); n > 0 {
-		q.appendCommand(Command{Verb: Return, Instance: in, N: n})
-		in.owned -= n
+	if n := inst.idleCredits(); n > 0 {
+		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: n})
+		inst.credits -= n
 	}
-	in.state, in.owed = Terminating, 0
+	inst.state, inst.creditsToReturn = Terminating, 0
 	q.updateSelectable()
-	q.appendCommand(Command{Verb: Withdraw, Instance: in})
+	q.appendCommand(Command{Verb: Withdraw, Instance: inst})
 	return q.dispatch()
 }
 
-// Recall handles a host's demand to lower instance id's concurrent request limit by n. Unused
-// capacity goes back to the host immediately, and the rest as requests finish. A repeated recall does
-// not add to a pending one.
-func (q *Queue) Recall(id string, n int) []Command {
+// ReturnCredits gives n of an instance's credits back to its host, as soon as they are unused. The
+// caller must execute the returned commands.
+func (q *Queue) ReturnCredits(id string, n int) []Command {
 	q.resetCommands()
-	in := q.instances[id]
-	if in == nil || in.state != Live || n <= 0 {
+	inst := q.instances[id]
+	if inst == nil || inst.state != Live || n <= 0 {
 		return nil
 	}
-	if give := min(n, in.idleCredits()); give > 0 {
-		in.owned -= give
+	if give := min(n, inst.idleCredits()); give > 0 {
+		inst.credits -= give
 		n -= give
-		if in.selectable {
-			q.free -= give
+		if inst.selectable {
+			q.freeCredits -= give
 		}
-		q.appendCommand(Command{Verb: Return, Instance: in, N: give})
+		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: give})
 	}
-	in.owed = min(max(in.owed, n), in.owned)
+	inst.creditsToReturn = min(max(inst.creditsToReturn, n), inst.credits) // repeated calls do not add up
 	return q.dispatch()
 }
 
-// Refused ends a request whose connection the instance refused, and suspends the instance until the
-// next [Queue.Offer]. Its unused request capacity (credits) is discarded, and the rest goes back to
-// its host as requests finish.
-func (q *Queue) Refused(in *Instance) []Command {
+// ReleaseRefused ends a request whose connection inst refused. It discards inst's unused credits and
+// suspends inst until the next [Queue.AddCredits]. The caller must execute the returned commands.
+func (q *Queue) ReleaseRefused(inst *Instance) []Command {
 	q.resetCommands()
-	in.inUse--
-	if in.state == Gone {
+	inst.inFlight--
+	if inst.state == Gone {
 		return nil
 	}
-	n := in.idleCredits()
-	in.owned -= n
-	if in.state == Live {
-		in.state, in.owed = Refused, 0
+	n := inst.idleCredits()
+	inst.credits -= n
+	if inst.state == Live {
+		inst.state, inst.creditsToReturn = Refused, 0
 	}
 	if n > 0 {
-		q.appendCommand(Command{Verb: Refuse, Instance: in, N: n})
+		q.appendCommand(Command{Verb: ReportRefused, Instance: inst, N: n})
 	}
 	q.updateSelectable()
 	return q.dispatch()
 }
 
-// Remove deletes an instance whose process has exited, and discards its request capacity.
+// Remove deletes an exited instance and its credits. The caller must execute the returned commands.
 func (q *Queue) Remove(id string) []Command {
 	q.resetCommands()
-	in := q.instances[id]
-	if in == nil {
+	inst := q.instances[id]
+	if inst == nil {
 		return nil
 	}
-	in.state, in.owned, in.owed = Gone, 0, 0
+	inst.state, inst.credits, inst.creditsToReturn = Gone, 0, 0
 	delete(q.instances, id)
 	q.updateSelectable()
-	q.appendCommand(Command{Verb: Close, Instance: in})
+	q.appendCommand(Command{Verb: Close, Instance: inst})
 	return q.dispatch()
 }

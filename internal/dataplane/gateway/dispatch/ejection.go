@@ -16,9 +16,7 @@ type Ejection struct {
 	Duration time.Duration
 }
 
-// Thresholds for ejecting (temporarily not using) an instance, as in the resolver. Ejection needs
-// consecutive failures or a high failure rate, clearly above that of the peers. At most half of a
-// queue's instances are ejected, and never the last one.
+// Thresholds and durations for ejecting a failing instance. They match the resolver's.
 const (
 	ejectConsecutiveFailures = 5
 	ejectMinRequests         = 20
@@ -30,11 +28,11 @@ const (
 // requestHistory is an instance's recent request and ejection history.
 type requestHistory struct {
 	outlier.Counts
-	consecutive uint32 // failures since the last success
-	ejected     bool
-	until       time.Duration // when the current ejection expires
-	ejections   int           // consecutive ejections
-	restoredAt  time.Duration // when the last ejection expired
+	consecutive  uint32 // failures since the last success
+	ejected      bool
+	ejectedUntil time.Duration // when the current ejection expires
+	ejections    int           // consecutive ejections
+	restoredAt   time.Duration // when the last ejection expired
 }
 
 // failing reports whether the instance is a candidate for ejection.
@@ -43,15 +41,15 @@ func (r *requestHistory) failing() bool {
 }
 
 // EvaluateOutliers records one second of request results, keyed by instance ID, and ends expired
-// ejections. It ejects (temporarily stops using) failing instances only if disconnected from the
-// control plane, which otherwise needs their request outcomes to judge their health.
-func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, now time.Duration) (ejections []Ejection, cs []Command) {
+// ejections. If the gateway is disconnected from the control plane, it also ejects failing instances.
+// The caller must execute the returned commands.
+func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, now time.Duration) (ejections []Ejection, commands []Command) {
 	q.resetCommands()
-	if len(results) == 0 && len(q.records) == 0 {
+	if len(results) == 0 && len(q.histories) == 0 {
 		return nil, nil
 	}
-	changed := q.recordAll(results, now)
-	if disconnected {
+	changed := q.updateHistories(results, now)
+	if disconnected { // otherwise the control plane decides, and needs the outcomes to do so
 		ejections = q.ejectOutliers(now)
 	}
 	if len(ejections) > 0 || changed {
@@ -60,46 +58,47 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 	return ejections, q.dispatch()
 }
 
-// recordAll adds results, keyed by instance ID, to the history and reports if an ejection expired.
-func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restored bool) {
-	for _, r := range q.records {
+// updateHistories records results, keyed by instance ID, and reports whether any ejection expired.
+func (q *Queue) updateHistories(results map[string]Results, now time.Duration) (restored bool) {
+	for _, r := range q.histories {
 		r.Counts = r.Decayed()
 	}
 	for id, s := range results {
 		if q.instances[id] == nil {
 			continue
 		}
-		r := q.records[id]
+		r := q.histories[id]
 		if r == nil {
 			r = &requestHistory{}
-			q.records[id] = r
+			q.histories[id] = r
 		}
 		r.Counts = r.Plus(outlier.Counts{OK: float64(s.OK), Failed: float64(s.Failed)})
 		if r.consecutive += s.Failed; s.OK > 0 {
 			r.consecutive = 0
 		}
 	}
-	for id, r := range q.records {
-		if r.ejected && now >= r.until {
+	for id, r := range q.histories {
+		if r.ejected && now >= r.ejectedUntil {
 			*r = requestHistory{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
 			restored = true
 		}
 		expired := r.Total() < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
 		if q.instances[id] == nil || expired && !r.ejected {
-			delete(q.records, id)
+			delete(q.histories, id)
 		}
 	}
 	return restored
 }
 
-// ejectOutliers ejects instances that fail more than their peers, worst first.
+// ejectOutliers ejects instances that fail more than their peers, worst first. At most half of the
+// queue's instances are ejected, and never the last one.
 func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 	active, ejected, sum := 0, 0, outlier.Counts{}
 	var candidates []string
 	for _, x := range q.Instances() {
-		r := q.records[x.ID]
+		r := q.histories[x.ID]
 		switch {
-		case x.state != Live || q.rules == nil || !q.rules.Allows(x.Revision, x.RevisionUID):
+		case x.state != Live || q.rules == nil || !q.rules.AllowsRevision(x.Revision, x.RevisionUID):
 		case r != nil && r.ejected:
 			ejected++
 		case x.selectable:
@@ -112,10 +111,12 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 			}
 		}
 	}
-	slices.SortStableFunc(candidates, func(a, b string) int { return int(1000 * (q.records[b].FailureRate() - q.records[a].FailureRate())) })
+	slices.SortStableFunc(candidates, func(a, b string) int {
+		return int(1000 * (q.histories[b].FailureRate() - q.histories[a].FailureRate()))
+	})
 	maxEjected := max(1, (active+ejected)/2)
 	for _, id := range candidates {
-		r := q.records[id]
+		r := q.histories[id]
 		others := sum.Minus(r.Counts)
 		if active <= 1 || ejected >= maxEjected || !r.WorseThan(others, int(r.consecutive), r.ejections) {
 			continue
@@ -123,10 +124,10 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 		if now-r.restoredAt > ejectionDuration(r.ejections) {
 			r.ejections = 0
 		}
-		r.ejected, r.until = true, now+ejectionDuration(r.ejections)
+		r.ejected, r.ejectedUntil = true, now+ejectionDuration(r.ejections)
 		r.ejections++
 		active, ejected, sum = active-1, ejected+1, others
-		ejections = append(ejections, Ejection{id, r.until - now})
+		ejections = append(ejections, Ejection{id, r.ejectedUntil - now})
 	}
 	return ejections
 }

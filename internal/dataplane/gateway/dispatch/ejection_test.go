@@ -17,15 +17,15 @@ func queueWithInstances(n int) *dispatch.Queue {
 	q := dispatch.NewQueue()
 	q.SetRules(&dispatch.Rules{Untagged: true, Splits: []routetable.Split{{Group: "g", Percent: 100, Allowed: []string{"r"}}}, MaxWaiting: 10})
 	for i := range n {
-		q.Offer(fmt.Sprintf("i%d", i), "r", "", 4)
+		q.AddCredits(fmt.Sprintf("i%d", i), "r", "", 4)
 	}
 	return q
 }
 
 func selectableIDs(q *dispatch.Queue) (ids []string) {
-	for _, in := range q.Instances() {
-		if in.Selectable() {
-			ids = append(ids, in.ID)
+	for _, inst := range q.Instances() {
+		if inst.Selectable() {
+			ids = append(ids, inst.ID)
 		}
 	}
 	return ids

@@ -19,9 +19,9 @@ func spread(q *dispatch.Queue, requests, concurrency int) map[string]int {
 			q.Release(open[0])
 			open = open[1:]
 		}
-		in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
-		got[in.ID]++
-		open = append(open, in)
+		inst := q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
+		got[inst.ID]++
+		open = append(open, inst)
 	}
 	return got
 }
@@ -106,7 +106,7 @@ func TestQueue_FailsOpenOnlyWithGuardFloor(t *testing.T) {
 		v := &view.Service{Attributes: view.Attributes{GuardFloor: floor}, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
 		q.SetStatuses(dispatch.EndpointStatuses(v, "g", ""))
 		isGrant := func(c dispatch.Command) bool { return c.Verb == dispatch.Grant }
-		got := slices.ContainsFunc(q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0), isGrant) ||
+		got := slices.ContainsFunc(q.Submit(&dispatch.Request{Deadline: time.Hour}, 0), isGrant) ||
 			slices.ContainsFunc(q.FailOpen(time.Minute), isGrant)
 		if got != want {
 			t.Errorf("floor %d: dispatched to an ineligible instance = %v, want %v", floor, got, want)

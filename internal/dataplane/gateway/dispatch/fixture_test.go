@@ -16,7 +16,7 @@ import (
 // fixture simulates the gateway around the queues of one service.
 type fixture struct {
 	now          time.Duration
-	chooser      *dispatch.Chooser
+	chooser      *dispatch.SplitChooser
 	splits       []routetable.Split
 	queues       map[string]*dispatch.Queue   // keyed by group
 	group        map[string]string            // keyed by instance ID
@@ -33,7 +33,7 @@ type fixture struct {
 
 func newFixture() *fixture {
 	return &fixture{
-		chooser: dispatch.NewChooser(nil), queues: map[string]*dispatch.Queue{}, group: map[string]string{},
+		chooser: dispatch.NewSplitChooser(nil), queues: map[string]*dispatch.Queue{}, group: map[string]string{},
 		requests: map[string]*dispatch.Request{}, requestGroup: map[string]string{},
 		permits: map[string]*dispatch.Instance{}, decisions: map[string]int{},
 	}
@@ -60,23 +60,23 @@ func (w *fixture) execute(group string, cs []dispatch.Command) {
 	for _, c := range slices.Clone(cs) {
 		switch c.Verb {
 		case dispatch.Grant:
-			name := c.Request.Owner.(string)
+			name := c.Request.UserData.(string)
 			w.permits[name] = c.Instance
 			w.decisions[name]++
-			w.logf("grant %s → %s under %s", name, c.Instance.ID, c.Rules.Text)
+			w.logf("grant %s → %s under %s", name, c.Instance.ID, c.Rules.VersionText)
 			if w.onGrant != nil {
 				w.onGrant(name, c)
 			}
 		case dispatch.Reject:
-			name := c.Request.Owner.(string)
+			name := c.Request.UserData.(string)
 			w.decisions[name]++
 			w.logf("reject %s: %s", name, c.Reason)
-		case dispatch.Displace:
-			w.logf("displace %s from %s", c.Request.Owner, group)
-			w.displaced = append(w.displaced, c.Request.Owner.(string))
-		case dispatch.Demand:
+		case dispatch.Reroute:
+			w.logf("displace %s from %s", c.Request.UserData, group)
+			w.displaced = append(w.displaced, c.Request.UserData.(string))
+		case dispatch.ReportDemand:
 			w.logf("demand %s %d", group, c.N)
-		case dispatch.Return, dispatch.Refuse:
+		case dispatch.ReturnCredits, dispatch.ReportRefused:
 			w.logf("%s %s %d", c.Verb, c.Instance.ID, c.N)
 		default:
 			w.logf("%s %s", c.Verb, c.Instance.ID)
@@ -95,10 +95,10 @@ func (w *fixture) choose(name string, draw uint32, again bool) {
 	g := w.splits[i].Group
 	w.requestGroup[name] = g
 	if again {
-		w.execute(g, w.queue(g).Rejoin(r, w.now))
+		w.execute(g, w.queue(g).Resubmit(r, w.now))
 		return
 	}
-	w.execute(g, w.queue(g).Arrive(r, w.now))
+	w.execute(g, w.queue(g).Submit(r, w.now))
 }
 
 // table VERSION [GROUP=PERCENT:REVISION[@UID],REVISION[:TAG]]... [max=N]
@@ -137,8 +137,8 @@ func (w *fixture) table(f []string) error {
 }
 
 func (w *fixture) apply(v view.Version, route routetable.Route) {
-	w.splits, w.chooser = route.Splits, dispatch.NewChooser(route.Splits)
-	rules := dispatch.RulesOf(v, route)
+	w.splits, w.chooser = route.Splits, dispatch.NewSplitChooser(route.Splits)
+	rules := dispatch.RulesByGroup(v, route)
 	for g := range rules {
 		w.queue(g)
 	}
@@ -167,7 +167,7 @@ func (w *fixture) offer(f []string) error {
 	}
 	w.group[f[0]] = f[2]
 	revision, revisionUID, _ := strings.Cut(f[1], "@")
-	_, cs := w.queue(f[2]).Offer(f[0], revision, revisionUID, n)
+	_, cs := w.queue(f[2]).AddCredits(f[0], revision, revisionUID, n)
 	w.execute(f[2], cs)
 	return nil
 }
@@ -197,7 +197,7 @@ func (w *fixture) arrive(f []string) error {
 	}
 	for _, a := range f {
 		if !strings.Contains(a, "=") {
-			w.requests[a] = &dispatch.Request{Arrived: w.now, Deadline: w.now + by, Tag: tag, Owner: a}
+			w.requests[a] = &dispatch.Request{Arrived: w.now, Deadline: w.now + by, Tag: tag, UserData: a}
 			w.choose(a, draw, false)
 			w.now++ // keep arrival times distinct
 		}
@@ -207,8 +207,8 @@ func (w *fixture) arrive(f []string) error {
 
 // retry REQUEST: releases the permit and queues the request again.
 func (w *fixture) retry(f []string) error {
-	in := w.permits[f[0]]
-	w.requests[f[0]].Avoid = in
+	inst := w.permits[f[0]]
+	w.requests[f[0]].Avoid = inst
 	if err := w.release(f); err != nil {
 		return err
 	}
@@ -219,22 +219,22 @@ func (w *fixture) retry(f []string) error {
 
 func (w *fixture) release(f []string) error {
 	for _, name := range f {
-		in := w.permits[name]
-		if in == nil {
+		inst := w.permits[name]
+		if inst == nil {
 			return fmt.Errorf("%s has no permit", name)
 		}
 		delete(w.permits, name)
-		g := w.group[in.ID]
-		w.execute(g, w.queue(g).Release(in))
+		g := w.group[inst.ID]
+		w.execute(g, w.queue(g).Release(inst))
 	}
 	return nil
 }
 
 func (w *fixture) refused(f []string) error {
-	in := w.permits[f[0]]
+	inst := w.permits[f[0]]
 	delete(w.permits, f[0])
-	g := w.group[in.ID]
-	w.execute(g, w.queue(g).Refused(in))
+	g := w.group[inst.ID]
+	w.execute(g, w.queue(g).ReleaseRefused(inst))
 	w.decisions[f[0]]--
 	w.choose(f[0], 0, true)
 	return nil
@@ -242,7 +242,7 @@ func (w *fixture) refused(f []string) error {
 
 func (w *fixture) hangup(f []string) error {
 	g := w.requestGroup[f[0]]
-	waited, cs := w.queue(g).Leave(w.requests[f[0]])
+	waited, cs := w.queue(g).Cancel(w.requests[f[0]])
 	if waited {
 		w.decisions[f[0]]++
 		w.logf("left %s", f[0])
@@ -315,7 +315,7 @@ func (w *fixture) recall(f []string) error {
 		return err
 	}
 	g := w.group[f[0]]
-	w.execute(g, w.queue(g).Recall(f[0], n))
+	w.execute(g, w.queue(g).ReturnCredits(f[0], n))
 	return nil
 }
 
@@ -325,12 +325,12 @@ func (w *fixture) dump([]string) error {
 		q := w.queues[g]
 		head := "not in the route table"
 		if r := q.Rules(); r != nil {
-			head = fmt.Sprintf("table %s allows %s", r.Text, allowed(r))
+			head = fmt.Sprintf("table %s allows %s", r.VersionText, allowed(r))
 		}
-		w.logf("%s: %s; waiting %d, free %d", g, head, q.Waiting(), q.Free())
-		for _, in := range q.Instances() {
-			w.logf("  %s %s %-11s %s%s", in.ID, withUID(in.Revision, in.RevisionUID), in.State(),
-				strings.Repeat("●", in.InUse()), strings.Repeat("○", max(0, in.Owned()-in.InUse())))
+		w.logf("%s: %s; waiting %d, free %d", g, head, q.Waiting(), q.FreeCredits())
+		for _, inst := range q.Instances() {
+			w.logf("  %s %s %-11s %s%s", inst.ID, withUID(inst.Revision, inst.RevisionUID), inst.State(),
+				strings.Repeat("●", inst.InFlight()), strings.Repeat("○", max(0, inst.Credits()-inst.InFlight())))
 		}
 	}
 	return nil
@@ -344,7 +344,7 @@ func allowed(r *dispatch.Rules) string {
 		if uids := r.Splits[0].RevisionUIDs; uids != nil {
 			revisionUID = uids[i]
 		}
-		if r.Allows(name, revisionUID) {
+		if r.AllowsRevision(name, revisionUID) {
 			out = append(out, withUID(name, revisionUID))
 		}
 	}

@@ -15,7 +15,7 @@ const (
 	Refused
 	// Terminating instances never receive another request.
 	Terminating
-	// Gone instances have exited. Their request capacity is discarded.
+	// Gone instances have exited. Their credits are discarded.
 	Gone
 )
 
@@ -26,41 +26,40 @@ type Instance struct {
 	ID, Revision string
 	// RevisionUID distinguishes revisions that reuse a name.
 	RevisionUID string
-	// Slot names the replica position that the instance fills. Set it before [Queue.Register].
+	// Slot is the name of the instance's slot. Set it before [Queue.Register].
 	Slot string
-	// Owner is opaque data for the caller.
-	Owner any
+	// UserData is for the caller's use. The queue ignores it.
+	UserData any
 
 	state State
-	// owned is how many concurrent requests the host lets this gateway send. inUse counts requests in
-	// flight, and exceeds owned only in state Gone.
-	owned, inUse int
-	// owed is capacity that the host has asked back but that requests still use. Returning it takes
-	// priority over queued requests.
-	owed int
-	// selectable is set if the instance is live, allowed by the route, and in rotation or failing open.
+	// credits is how many concurrent requests the host lets this gateway send. inFlight is the current
+	// number, which exceeds credits only in state Gone.
+	credits, inFlight int
+	// creditsToReturn counts the credits in use that go back to the host when their requests finish.
+	creditsToReturn int
+	// selectable is set if the instance may receive requests.
 	selectable bool
-	// weight and rank are the effective values after local ejection and fail-open.
-	weight int
-	rank   rank
+	// weight and priority steer load balancing. Local ejection and failing open override the view's.
+	weight   int
+	priority priority
 }
 
 // State returns the instance's lifecycle state.
-func (in *Instance) State() State { return in.state }
+func (inst *Instance) State() State { return inst.state }
 
-// Owned returns how many concurrent requests (credits) this gateway may send to the instance.
-func (in *Instance) Owned() int { return in.owned }
+// Credits returns how many concurrent requests this gateway may send to the instance.
+func (inst *Instance) Credits() int { return inst.credits }
 
-// InUse returns the number of requests in flight to the instance.
-func (in *Instance) InUse() int { return in.inUse }
+// InFlight returns the number of requests in flight to the instance.
+func (inst *Instance) InFlight() int { return inst.inFlight }
 
 // Selectable reports whether the instance may receive requests.
-func (in *Instance) Selectable() bool { return in.selectable }
+func (inst *Instance) Selectable() bool { return inst.selectable }
 
-// idleCredits returns how many more concurrent requests the instance has capacity for.
-func (in *Instance) idleCredits() int { return max(0, in.owned-in.inUse) }
+// idleCredits returns the number of the instance's credits that no request is using.
+func (inst *Instance) idleCredits() int { return max(0, inst.credits-inst.inFlight) }
 
-// lessBusy reports whether in has fewer requests in flight than o, relative to weighted capacity.
-func (in *Instance) lessBusy(o *Instance) bool {
-	return uint64(in.inUse)*o.share() < uint64(o.inUse)*in.share()
+// lessBusy reports whether inst has fewer requests in flight than other, relative to capacity.
+func (inst *Instance) lessBusy(other *Instance) bool {
+	return uint64(inst.inFlight)*other.weightedCredits() < uint64(other.inFlight)*inst.weightedCredits()
 }

@@ -2,9 +2,9 @@ package dispatch
 
 import "math/rand/v2"
 
-// loadBlindRate is the failure rate at which picks stop preferring an instance for its low load. An
-// instance that fails quickly looks idle, and would otherwise attract more requests.
-const loadBlindRate = 0.1
+// ignoreLoadFailureRate is the failure rate at which an instance is no longer preferred for its low
+// load. An instance that fails quickly looks idle, and would otherwise attract more requests.
+const ignoreLoadFailureRate = 0.1
 
 // SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
 func (q *Queue) SetRandom(source rand.Source) { q.random = rand.New(source) }
@@ -16,36 +16,36 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 	return rand.Uint64N(n)
 }
 
-// pick chooses an instance with spare capacity, preferring healthy and local ones. It returns avoid
-// only if no other has capacity. Choices are random: with a fixed order, a periodic pattern of
-// failing requests would reach the same instance every time and make it look unhealthy.
-func (q *Queue) pick(avoid *Instance) *Instance {
-	for r := range rank(numRanks) {
-		if in := q.pickInRank(r, avoid); in != nil {
-			return in
+// pick chooses an instance with a free credit, preferring healthy and local ones. It returns
+// lastResort only if no other instance has a free credit.
+func (q *Queue) pick(lastResort *Instance) *Instance {
+	for prio := range priority(numPriorities) {
+		if inst := q.pickAtPriority(prio, lastResort); inst != nil {
+			return inst
 		}
 	}
-	return avoid
+	return lastResort
 }
 
-// pickInRank chooses a random instance of priority r other than avoid or, if that one is busy, the
-// least busy one. An instance with reduced weight gets only its share of the requests, however idle
-// it is. The result is nil if no instance of that priority has spare capacity.
-func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
-	drawn, highest := q.candidate(r)
+// pickAtPriority chooses an instance with the given priority and a free credit, by weight and load.
+// It never chooses the excluded instance, and returns nil if there is no other.
+func (q *Queue) pickAtPriority(prio priority, excluded *Instance) *Instance {
+	// Start at random. With a fixed order, a periodic pattern of failing requests would reach the
+	// same instance every time and make it look unhealthy.
+	drawn, maxWeight := q.randomCandidate(prio)
 	if drawn == nil {
 		return nil
 	}
-	reduced := drawn.weight < highest
-	usable := drawn.available(r, avoid) && (!reduced || drawn.inUse < drawn.maxPermits())
-	if usable && (reduced || drawn.inUse == 0) {
+	reduced := drawn.weight < maxWeight // if so, it gets only its share, however idle it is
+	usable := drawn.isCandidate(prio, excluded) && (!reduced || drawn.inFlight < drawn.softLimit())
+	if usable && (reduced || drawn.inFlight == 0) {
 		return drawn
 	}
-	best := q.leastBusy(r, highest, avoid)
+	best := q.leastBusy(prio, maxWeight, excluded)
 	if best == nil {
-		return q.leastBusy(r, 0, avoid)
+		return q.leastBusy(prio, 0, excluded)
 	}
-	if rec := q.records[best.ID]; rec == nil || rec.FailureRate() < loadBlindRate {
+	if rec := q.histories[best.ID]; rec == nil || rec.FailureRate() < ignoreLoadFailureRate {
 		return best
 	}
 	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
@@ -53,35 +53,35 @@ func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 	if usable {
 		return drawn
 	}
-	return q.draw(func(in *Instance) bool { return in.weight == highest && in.available(r, avoid) })
+	return q.weightedRandom(func(inst *Instance) bool { return inst.weight == maxWeight && inst.isCandidate(prio, excluded) })
 }
 
-// candidate draws a random instance of priority r, regardless of load. It also returns the highest
-// weight among the instances of that priority.
-func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
+// randomCandidate returns a random instance with the given priority, regardless of load, or nil. It
+// also returns the highest weight at that priority.
+func (q *Queue) randomCandidate(prio priority) (drawn *Instance, maxWeight int) {
 	if !q.uneven {
 		drawn = q.selectable[q.randomBelow(uint64(len(q.selectable)))]
 		return drawn, drawn.weight
 	}
-	for _, in := range q.selectable {
-		if in.rank == r {
-			highest = max(highest, in.weight)
+	for _, inst := range q.selectable {
+		if inst.priority == prio {
+			maxWeight = max(maxWeight, inst.weight)
 		}
 	}
-	return q.draw(func(in *Instance) bool { return in.rank == r }), highest
+	return q.weightedRandom(func(inst *Instance) bool { return inst.priority == prio }), maxWeight
 }
 
-// leastBusy returns the least loaded instance, other than avoid, that has priority r, spare capacity
-// and a weight of at least minWeight. It breaks ties at random, and may return nil.
-func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
+// leastBusy returns the least loaded instance with the given priority, a free credit and at least
+// minWeight, or nil. It skips the excluded instance and breaks ties at random.
+func (q *Queue) leastBusy(prio priority, minWeight int, excluded *Instance) *Instance {
 	ties := q.ties[:0]
-	for _, in := range q.selectable {
+	for _, inst := range q.selectable {
 		switch {
-		case !in.available(r, avoid) || in.weight < minWeight:
-		case len(ties) == 0 || in.lessBusy(ties[0]):
-			ties = append(ties[:0], in)
-		case !ties[0].lessBusy(in):
-			ties = append(ties, in)
+		case !inst.isCandidate(prio, excluded) || inst.weight < minWeight:
+		case len(ties) == 0 || inst.lessBusy(ties[0]):
+			ties = append(ties[:0], inst)
+		case !ties[0].lessBusy(inst):
+			ties = append(ties, inst)
 		}
 	}
 	if q.ties = ties; len(ties) == 0 {
@@ -90,28 +90,28 @@ func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
 	return ties[q.randomBelow(uint64(len(ties)))]
 }
 
-// draw picks a matching selectable instance at random, by capacity times weight, or returns nil.
-func (q *Queue) draw(matches func(*Instance) bool) *Instance {
+// weightedRandom picks a matching selectable instance by credits times weight, or returns nil.
+func (q *Queue) weightedRandom(matches func(*Instance) bool) *Instance {
 	var total uint64
-	for _, in := range q.selectable {
-		if matches(in) {
-			total += in.share()
+	for _, inst := range q.selectable {
+		if matches(inst) {
+			total += inst.weightedCredits()
 		}
 	}
 	at := q.randomBelow(max(total, 1))
-	for _, in := range q.selectable {
-		if !matches(in) {
+	for _, inst := range q.selectable {
+		if !matches(inst) {
 			continue
 		}
-		if at < in.share() {
-			return in
+		if at < inst.weightedCredits() {
+			return inst
 		}
-		at -= in.share()
+		at -= inst.weightedCredits()
 	}
 	return nil
 }
 
-// available reports whether in has selection priority r, has spare capacity, and is not avoid.
-func (in *Instance) available(r rank, avoid *Instance) bool {
-	return in.rank == r && in.inUse < in.owned && in != avoid
+// isCandidate reports whether inst has the given priority and a free credit, and is not excluded.
+func (inst *Instance) isCandidate(prio priority, excluded *Instance) bool {
+	return inst.priority == prio && inst.inFlight < inst.credits && inst != excluded
 }

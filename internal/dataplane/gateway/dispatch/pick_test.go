@@ -24,18 +24,18 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 			for second := range 100 {
 				seen := map[string]dispatch.Results{}
 				for i := range 40 {
-					in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
-					s := seen[in.ID]
-					requests[in.ID]++
+					inst := q.Submit(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
+					s := seen[inst.ID]
+					requests[inst.ID]++
 					if i%4 == 3 {
 						s.Failed++
-						failures[in.ID]++
-						q.Release(in)
+						failures[inst.ID]++
+						q.Release(inst)
 					} else {
 						s.OK++
-						inFlight = append(inFlight, in)
+						inFlight = append(inFlight, inst)
 					}
-					if seen[in.ID] = s; len(inFlight) > concurrency {
+					if seen[inst.ID] = s; len(inFlight) > concurrency {
 						q.Release(inFlight[0])
 						inFlight = inFlight[1:]
 					}

@@ -55,8 +55,8 @@ func (l *ledger) checkGrant(name string, c dispatch.Command) {
 	if c.Instance.State() != dispatch.Live || !isAllowed(c) {
 		l.t.Fatalf("%s got %s of %s (%s), which is not allowed", name, c.Instance.ID, c.Instance.Revision, c.Instance.State())
 	}
-	if in := c.Instance; in.InUse() > in.Owned() {
-		l.t.Fatalf("%s has %d permits on %d credits", in.ID, in.InUse(), in.Owned())
+	if inst := c.Instance; inst.InFlight() > inst.Credits() {
+		l.t.Fatalf("%s has %d permits on %d credits", inst.ID, inst.InFlight(), inst.Credits())
 	}
 	l.checkEligibility(name, c)
 	mine := l.requests[name].Arrived
@@ -69,16 +69,16 @@ func (l *ledger) checkGrant(name string, c dispatch.Command) {
 
 // checkEligibility checks that an ejected instance gets no permit while an eligible one has credits.
 func (l *ledger) checkEligibility(name string, c dispatch.Command) {
-	out := func(in *dispatch.Instance) bool {
-		s, known := l.statuses[in.ID]
+	out := func(inst *dispatch.Instance) bool {
+		s, known := l.statuses[inst.ID]
 		return known && s.Weight == 0
 	}
 	if !out(c.Instance) {
 		return
 	}
-	for _, in := range l.queues[l.requestGroup[name]].Instances() {
-		if in.State() == dispatch.Live && c.Rules.Allows(in.Revision, in.RevisionUID) && !out(in) && in.Owned() > 0 {
-			l.t.Fatalf("%s was dispatched to ejected %s while %s is eligible", name, c.Instance.ID, in.ID)
+	for _, inst := range l.queues[l.requestGroup[name]].Instances() {
+		if inst.State() == dispatch.Live && c.Rules.AllowsRevision(inst.Revision, inst.RevisionUID) && !out(inst) && inst.Credits() > 0 {
+			l.t.Fatalf("%s was dispatched to ejected %s while %s is eligible", name, c.Instance.ID, inst.ID)
 		}
 	}
 }
@@ -122,15 +122,15 @@ func (l *ledger) checkInvariants() {
 		}
 	}
 	for id, n := range l.granted {
-		in := l.queues[l.group[id]].Instance(id)
+		inst := l.queues[l.group[id]].Instance(id)
 		if l.dead[id] {
 			continue
 		}
-		if in == nil || in.Owned() != n {
-			l.t.Fatalf("%s: the host granted %d credits, but the queue has %v", id, n, in)
+		if inst == nil || inst.Credits() != n {
+			l.t.Fatalf("%s: the host granted %d credits, but the queue has %v", id, n, inst)
 		}
-		if in.InUse() > in.Owned() {
-			l.t.Fatalf("%s has %d permits on %d credits", id, in.InUse(), in.Owned())
+		if inst.InFlight() > inst.Credits() {
+			l.t.Fatalf("%s has %d permits on %d credits", id, inst.InFlight(), inst.Credits())
 		}
 	}
 	for name, n := range l.decisions {
@@ -139,8 +139,8 @@ func (l *ledger) checkInvariants() {
 		}
 	}
 	for g, q := range l.queues {
-		if q.Waiting() > 0 && q.Free() > 0 {
-			l.t.Fatalf("%s: %d wait while %d credits are free", g, q.Waiting(), q.Free())
+		if q.Waiting() > 0 && q.FreeCredits() > 0 {
+			l.t.Fatalf("%s: %d wait while %d credits are free", g, q.Waiting(), q.FreeCredits())
 		}
 	}
 }

@@ -8,37 +8,37 @@ import (
 	"time"
 )
 
-// Queue assigns requests to one group of instances (by default, one revision's) by weight and load.
-// Requests wait in arrival order while no instance has spare capacity. It is not safe for concurrent
-// use. Its methods return commands for the caller to run, valid until the next call.
+// Queue assigns requests to the instances of one request group, by weight and load. Requests wait in
+// arrival order while no credit is free. A Queue is not safe for concurrent use. Its methods return
+// commands for the caller to execute, which are valid until the next call.
 type Queue struct {
 	rules          *Rules // nil if the group has no route
 	instances      map[string]*Instance
 	selectable     []*Instance
-	free           int                        // spare request capacity of selectable instances
+	freeCredits    int                        // summed over the selectable instances
 	random         *rand.Rand                 // nil means the runtime's unpredictable generator
 	ties           []*Instance                // scratch space for leastBusy
 	statuses       map[string]EndpointStatus  // keyed by instance ID; immutable; nil without a view
-	uneven         bool                       // selectable instances differ in weight or rank
+	uneven         bool                       // selectable instances differ in weight or priority
 	failingOpen    bool                       // unhealthy instances are used as a last resort
-	records        map[string]*requestHistory // keyed by instance ID
+	histories      map[string]*requestHistory // keyed by instance ID
 	waiting        fifo
 	reportedDemand int       // queue length last reported to hosts
-	out            []Command // result of the current call
+	commands       []Command // result of the current call
 }
 
 // NewQueue returns an empty queue with no rules.
 func NewQueue() *Queue {
-	return &Queue{instances: map[string]*Instance{}, records: map[string]*requestHistory{}}
+	return &Queue{instances: map[string]*Instance{}, histories: map[string]*requestHistory{}}
 }
 
 // Waiting returns the number of queued requests.
 func (q *Queue) Waiting() int { return q.waiting.n }
 
-// Free returns how many more requests can be dispatched to instances without waiting.
-func (q *Queue) Free() int { return q.free }
+// FreeCredits returns how many more requests can be dispatched without waiting.
+func (q *Queue) FreeCredits() int { return q.freeCredits }
 
-// ReportedDemand returns the queue length last reported to hosts, in a Demand command.
+// ReportedDemand returns the queue length last reported to hosts.
 func (q *Queue) ReportedDemand() int { return q.reportedDemand }
 
 // Rules returns the queue's routing rules, or nil if the route table does not use this queue.
@@ -59,45 +59,45 @@ func (q *Queue) Idle() bool {
 	return q.rules == nil && q.waiting.n == 0 && len(q.instances) == 0
 }
 
-// SetRules replaces the queue's routing rules; nil means that it has no route. Requests already
-// assigned to an instance are unaffected.
+// SetRules replaces the queue's routing rules; nil means that it has no route. Requests in flight are
+// unaffected. The caller must execute the returned commands.
 func (q *Queue) SetRules(r *Rules) []Command {
 	q.resetCommands()
 	q.rules = r
 	q.updateSelectable()
 	for w := q.waiting.head; w != nil; {
 		next := w.next
-		if r == nil || !r.Admits(w.Tag) {
+		if r == nil || !r.AcceptsTag(w.Tag) {
 			q.waiting.remove(w)
-			q.appendCommand(Command{Verb: Displace, Request: w})
+			q.appendCommand(Command{Verb: Reroute, Request: w})
 		}
 		w = next
 	}
 	return q.dispatch()
 }
 
-// Arrive submits a new request. It is assigned to an instance, queued, rejected, or handed back
-// because the route table no longer sends it to this queue.
-func (q *Queue) Arrive(r *Request, now time.Duration) []Command {
+// Submit adds a new request. Unless it has to wait, the returned commands tell the caller to send it
+// to an instance, reject it or reroute it.
+func (q *Queue) Submit(r *Request, now time.Duration) []Command {
 	return q.enqueue(r, now, false)
 }
 
-// Rejoin resubmits a request that is being retried or was moved by a route change. It keeps its
-// position by arrival time and is exempt from the queue limit.
-func (q *Queue) Rejoin(r *Request, now time.Duration) []Command {
+// Resubmit is like [Queue.Submit] for a retried or rerouted request. The request keeps its position
+// by arrival time and is exempt from the queue limit.
+func (q *Queue) Resubmit(r *Request, now time.Duration) []Command {
 	return q.enqueue(r, now, true)
 }
 
 func (q *Queue) enqueue(r *Request, now time.Duration, retry bool) []Command {
 	q.resetCommands()
 	switch {
-	case q.rules == nil || !q.rules.Admits(r.Tag):
-		return q.appendCommand(Command{Verb: Displace, Request: r})
+	case q.rules == nil || !q.rules.AcceptsTag(r.Tag):
+		return q.appendCommand(Command{Verb: Reroute, Request: r})
 	case now >= r.Deadline:
 		return q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
-	case q.free > 0 && q.waiting.n == 0:
-		q.grant(r)
-		return q.out
+	case q.freeCredits > 0 && q.waiting.n == 0:
+		q.assign(r)
+		return q.commands
 	case !retry && q.waiting.n >= q.rules.MaxWaiting:
 		return q.appendCommand(Command{Verb: Reject, Reason: Full, Request: r})
 	}
@@ -105,8 +105,8 @@ func (q *Queue) enqueue(r *Request, now time.Duration, retry bool) []Command {
 	return q.dispatch()
 }
 
-// Leave removes a canceled request and reports whether it was still queued.
-func (q *Queue) Leave(r *Request) (bool, []Command) {
+// Cancel removes a request from the queue. The caller must execute the returned commands.
+func (q *Queue) Cancel(r *Request) (wasQueued bool, commands []Command) {
 	q.resetCommands()
 	if !r.waiting {
 		return false, nil
@@ -115,7 +115,7 @@ func (q *Queue) Leave(r *Request) (bool, []Command) {
 	return true, q.dispatch()
 }
 
-// Expire rejects a request whose deadline has passed, if it still waits.
+// Expire rejects r if it is queued past its deadline. The caller must execute the returned commands.
 func (q *Queue) Expire(r *Request, now time.Duration) []Command {
 	q.resetCommands()
 	if !r.waiting || now < r.Deadline {
@@ -126,23 +126,23 @@ func (q *Queue) Expire(r *Request, now time.Duration) []Command {
 	return q.dispatch()
 }
 
-// Release frees the capacity that one request held on in. The request must be done with its
-// connection.
-func (q *Queue) Release(in *Instance) []Command {
+// Release frees the credit that a request held on inst. The request must be done with its connection.
+// The caller must execute the returned commands.
+func (q *Queue) Release(inst *Instance) []Command {
 	q.resetCommands()
-	in.inUse--
+	inst.inFlight--
 	switch {
-	case in.state == Gone:
+	case inst.state == Gone:
 		return nil
-	case in.state != Live:
-		in.owned--
-		q.appendCommand(Command{Verb: Return, Instance: in, N: 1})
-	case in.owed > 0:
-		in.owed--
-		in.owned--
-		q.appendCommand(Command{Verb: Return, Instance: in, N: 1})
-	case in.selectable:
-		q.free++
+	case inst.state != Live:
+		inst.credits--
+		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: 1})
+	case inst.creditsToReturn > 0:
+		inst.creditsToReturn--
+		inst.credits--
+		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: 1})
+	case inst.selectable:
+		q.freeCredits++
 		if q.waiting.n == 0 {
 			return nil
 		}
@@ -150,32 +150,35 @@ func (q *Queue) Release(in *Instance) []Command {
 	return q.dispatch()
 }
 
-func (q *Queue) resetCommands() { q.out = q.out[:0] }
+// resetCommands starts a Queue operation by discarding the commands that the last one returned.
+func (q *Queue) resetCommands() { q.commands = q.commands[:0] }
 
+// appendCommand adds c to the current Queue operation's result, and returns that result so far.
 func (q *Queue) appendCommand(c Command) []Command {
-	q.out = append(q.out, c)
-	return q.out
+	q.commands = append(q.commands, c)
+	return q.commands
 }
 
-// dispatch assigns queued requests, in order, to instances with spare capacity. It also reports
-// significant changes in the queue's length.
+// dispatch assigns queued requests to instances while credits are free. It returns all the commands
+// that the current Queue operation has produced for its caller.
 func (q *Queue) dispatch() []Command {
-	for q.free > 0 && q.waiting.n > 0 {
+	for q.freeCredits > 0 && q.waiting.n > 0 {
 		r := q.waiting.head
 		q.waiting.remove(r)
-		q.grant(r)
+		q.assign(r)
 	}
+	// Tell hosts only when the queue's length has at least doubled or halved.
 	if n := q.waiting.n; n != q.reportedDemand && (n == 0 || q.reportedDemand == 0 || n >= 2*q.reportedDemand || 2*n <= q.reportedDemand) {
 		q.reportedDemand = n
-		q.appendCommand(Command{Verb: Demand, N: n})
+		q.appendCommand(Command{Verb: ReportDemand, N: n})
 	}
-	return q.out
+	return q.commands
 }
 
-// grant assigns r to an instance. At least one selectable instance must have spare capacity.
-func (q *Queue) grant(r *Request) {
-	in := q.pick(r.Avoid)
-	in.inUse++
-	q.free--
-	q.appendCommand(Command{Verb: Grant, Request: r, Instance: in, Rules: q.rules})
+// assign gives r to an instance. At least one selectable instance must have a free credit.
+func (q *Queue) assign(r *Request) {
+	inst := q.pick(r.Avoid)
+	inst.inFlight++
+	q.freeCredits--
+	q.appendCommand(Command{Verb: Grant, Request: r, Instance: inst, Rules: q.rules})
 }

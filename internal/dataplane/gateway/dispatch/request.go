@@ -2,8 +2,8 @@ package dispatch
 
 import "time"
 
-// Request is a queue entry. The caller allocates it and sets the exported fields, and may reuse it
-// once the queue has assigned it to an instance, rejected it, handed it back or removed it.
+// Request is a queue entry. The caller allocates it and sets the exported fields. It may be reused
+// once it has left the queue.
 type Request struct {
 	// Arrived and Deadline use the caller's monotonic clock. The queue is ordered by Arrived.
 	Arrived, Deadline time.Duration
@@ -11,8 +11,8 @@ type Request struct {
 	Tag string
 	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
 	Avoid *Instance
-	// Owner is opaque data for the caller.
-	Owner any
+	// UserData is for the caller's use. The queue ignores it.
+	UserData any
 
 	waiting    bool
 	prev, next *Request

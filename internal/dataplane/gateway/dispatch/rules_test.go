@@ -11,7 +11,7 @@ import (
 )
 
 func TestChooser_FollowsPercentages(t *testing.T) {
-	c := dispatch.NewChooser([]routetable.Split{{Percent: 90}, {Percent: 0, Tag: "try"}, {Percent: 10}})
+	c := dispatch.NewSplitChooser([]routetable.Split{{Percent: 90}, {Percent: 0, Tag: "try"}, {Percent: 10}})
 	var n [3]int
 	for i := range 10_000 {
 		n[c.Choose("", uint32(uint64(i)<<32/10_000))]++
@@ -25,7 +25,7 @@ func TestChooser_FollowsPercentages(t *testing.T) {
 	if got := c.Choose("other", 0); got != -1 {
 		t.Errorf("Choose(other) = %d, want -1", got)
 	}
-	if got := dispatch.NewChooser(nil).Choose("", 0); got != -1 {
+	if got := dispatch.NewSplitChooser(nil).Choose("", 0); got != -1 {
 		t.Errorf("Choose without splits = %d, want -1", got)
 	}
 }
@@ -34,7 +34,7 @@ func TestChooser_SkipsZeroPercentSplits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := rapid.IntRange(0, 100).Draw(t, "percent")
 		splits := []routetable.Split{{Percent: a}, {Percent: 0}, {Percent: 100 - a}}
-		i := dispatch.NewChooser(splits).Choose("", rapid.Uint32().Draw(t, "draw"))
+		i := dispatch.NewSplitChooser(splits).Choose("", rapid.Uint32().Draw(t, "draw"))
 		if i < 0 || splits[i].Percent == 0 {
 			t.Fatalf("chose split %d, which has no traffic", i)
 		}
@@ -42,24 +42,24 @@ func TestChooser_SkipsZeroPercentSplits(t *testing.T) {
 }
 
 func TestRules_SharedGroupIntersectsRevisions(t *testing.T) {
-	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
+	r := dispatch.RulesByGroup(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "c"}},
 	}})["g"]
-	if r.Allows("a", "") || !r.Allows("b", "") || r.Allows("c", "") || !r.Untagged || !r.Admits("t") {
+	if r.AllowsRevision("a", "") || !r.AllowsRevision("b", "") || r.AllowsRevision("c", "") || !r.Untagged || !r.AcceptsTag("t") {
 		t.Errorf("the rules are %+v", r)
 	}
-	if n := len(dispatch.RulesOf(view.Version{}, routetable.Route{Deleted: true, Splits: []routetable.Split{{Group: "g"}}})); n != 0 {
+	if n := len(dispatch.RulesByGroup(view.Version{}, routetable.Route{Deleted: true, Splits: []routetable.Split{{Group: "g"}}})); n != 0 {
 		t.Errorf("a deleted route has rules for %d groups", n)
 	}
 }
 
 func TestRules_SharedGroupIntersectsUIDs(t *testing.T) {
-	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
+	r := dispatch.RulesByGroup(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, RevisionUIDs: []string{"1", "2"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, RevisionUIDs: []string{"2"}},
 	}})["g"]
-	if !r.Allows("b", "2") || r.Allows("b", "1") || r.Allows("b", "") || !r.Allows("a", "1") {
+	if !r.AllowsRevision("b", "2") || r.AllowsRevision("b", "1") || r.AllowsRevision("b", "") || !r.AllowsRevision("a", "1") {
 		t.Errorf("the rules are %+v", r)
 	}
 }
@@ -70,14 +70,14 @@ func TestQueue_HoldQueuesRequests(t *testing.T) {
 		{Group: "g", Tag: "t", Allowed: []string{"b"}},
 	}}
 	q := dispatch.NewQueue()
-	q.Offer("i", "b", "", 3)
-	q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 1}, route)["g"])
-	if cs := q.Arrive(&dispatch.Request{Deadline: 1}, 0); len(cs) != 1 || cs[0].Verb != dispatch.Demand || q.Waiting() != 1 {
+	q.AddCredits("i", "b", "", 3)
+	q.SetRules(dispatch.RulesByGroup(view.Version{Incarnation: "7f", Counter: 1}, route)["g"])
+	if cs := q.Submit(&dispatch.Request{Deadline: 1}, 0); len(cs) != 1 || cs[0].Verb != dispatch.ReportDemand || q.Waiting() != 1 {
 		t.Fatalf("with Hold: commands = %+v, %d queued", cs, q.Waiting())
 	}
 	route.Splits[0].Hold = false
-	cs := q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 2}, route)["g"])
-	if len(cs) == 0 || cs[0].Verb != dispatch.Grant || cs[0].Rules.Table.Counter != 2 {
+	cs := q.SetRules(dispatch.RulesByGroup(view.Version{Incarnation: "7f", Counter: 2}, route)["g"])
+	if len(cs) == 0 || cs[0].Verb != dispatch.Grant || cs[0].Rules.TableVersion.Counter != 2 {
 		t.Errorf("after clearing Hold: commands = %+v, want a grant", cs)
 	}
 }

@@ -1,7 +1,6 @@
 // Package agent exposes a resolver to local programs (workloads) in any language, over a Unix socket
 // or a loopback port. It identifies each workload by user ID or bearer token and enforces which
-// services it may call. Requests are served from cached endpoint lists (views), and wait for the
-// control plane only if they ask to.
+// services it may call. Requests are served from cached views.
 package agent
 
 import (
@@ -44,10 +43,9 @@ type Config struct {
 }
 
 const (
-	// maxWait limits how long a request can wait for a service's first endpoint list.
+	// maxWait limits how long a request can wait for a service's first view.
 	maxWait = time.Second
-	// maxUnresolved limits the subscriptions that have received no endpoint list, so that unknown
-	// service names do not accumulate.
+	// maxUnresolved limits the subscriptions without a view, so that unknown names do not accumulate.
 	maxUnresolved = 200
 )
 
@@ -83,14 +81,14 @@ func New(cfg Config) (*Agent, error) {
 	return a, cfg.Resolver.Subscribe(before...)
 }
 
-// Run expires the endpoints handed out by Pick whose outcome is never reported, until ctx is done.
+// Run expires the results of [Agent.Pick] whose outcome is never reported, until ctx is done.
 func (a *Agent) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			a.picks.dropOlder(pickTTL)
+			a.picks.dropOlderThan(pickTTL)
 		case <-ctx.Done():
 			a.picks.dropAll()
 			return nil
@@ -99,32 +97,32 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // subscribe subscribes to a service on first use.
-func (a *Agent) subscribe(name string) error {
-	if err := naming.CheckServiceName(name); err != nil {
+func (a *Agent) subscribe(service string) error {
+	if err := naming.CheckServiceName(service); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.subscribed[name] {
+	if a.subscribed[service] {
 		return nil
 	}
-	if err := a.cfg.Resolver.Subscribe(name); err != nil {
+	if err := a.cfg.Resolver.Subscribe(service); err != nil {
 		return errcode.New(errcode.Exhausted, "", "the agent cannot add a subscription: %w", err)
 	}
-	a.subscribed[name] = true
-	a.unresolved = append(a.unresolved, name)
+	a.subscribed[service] = true
+	a.unresolved = append(a.unresolved, service)
 	if len(a.unresolved) > maxUnresolved {
 		a.pruneUnresolvedLocked()
 	}
 	return nil
 }
 
-// pruneUnresolvedLocked keeps the newest maxUnresolved of the subscriptions awaiting endpoints.
+// pruneUnresolvedLocked cancels the oldest subscriptions without a view, leaving maxUnresolved.
 func (a *Agent) pruneUnresolvedLocked() {
 	unresolved := a.unresolved[:0]
-	for _, name := range a.unresolved {
-		if _, err := a.cfg.Resolver.Resolve(name); errors.Is(err, resolver.ErrNoView) {
-			unresolved = append(unresolved, name)
+	for _, service := range a.unresolved {
+		if _, err := a.cfg.Resolver.Resolve(service); errors.Is(err, resolver.ErrNoView) {
+			unresolved = append(unresolved, service)
 		}
 	}
 	for ; len(unresolved) > maxUnresolved; unresolved = unresolved[1:] {
@@ -134,42 +132,40 @@ func (a *Agent) pruneUnresolvedLocked() {
 	a.unresolved = unresolved
 }
 
-// resolve returns the endpoints of service name, if workload (a local program) may call it. If none
-// are cached yet, it waits for up to wait, capped at maxWait.
-func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Duration) (resolver.Resolution, error) {
-	if err := a.subscribe(name); err != nil {
+// resolve returns a service's endpoints, if the calling program may use the service. If no view is
+// cached yet, it waits for up to timeout, capped at maxWait.
+func (a *Agent) resolve(ctx context.Context, caller, service string, timeout time.Duration) (resolver.Resolution, error) {
+	if err := a.subscribe(service); err != nil {
 		return resolver.Resolution{}, err
 	}
-	r, err := a.cfg.Resolver.Resolve(name)
-	if err != nil && wait > 0 {
-		ctx, cancel := context.WithTimeout(ctx, min(wait, maxWait))
-		_ = a.cfg.Resolver.Await(ctx, name) // Resolve reports a missing view
+	r, err := a.cfg.Resolver.Resolve(service)
+	if err != nil && timeout > 0 {
+		ctx, cancel := context.WithTimeout(ctx, min(timeout, maxWait))
+		_ = a.cfg.Resolver.Await(ctx, service) // Resolve reports a missing view
 		cancel()
-		r, err = a.cfg.Resolver.Resolve(name)
+		r, err = a.cfg.Resolver.Resolve(service)
 	}
 	if err != nil {
-		return r, a.noViewError(name)
+		return r, a.noViewError(service)
 	}
 	switch {
-	case r.RejectReason != "" && !r.LimitExceeded:
-		err = a.deniedError(name, r.RejectReason)
+	case r.RejectReason != "" && !r.LimitExceeded: // any cached view predates the denial
+		err = a.recordDenial(service, r.RejectReason)
 	case r.View != nil:
-		err = a.authorize(workload, name, r.View.Callers)
+		err = a.authorize(caller, service, r.View.Callers)
 	}
 	return r, err
 }
 
-// deniedError counts and returns the error for a service that the control plane forbids this agent to
-// call. Any cached view predates that decision and must not be served.
-func (a *Agent) deniedError(name, reason string) error {
+// recordDenial counts the control plane's denial of access to a service, and returns it as an error.
+func (a *Agent) recordDenial(service, reason string) error {
 	a.denied.Add(1)
-	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", name, reason)
+	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", service, reason)
 }
 
-// authorize checks workload against allowed, the callers that service name permits, and counts
-// denials.
-func (a *Agent) authorize(workload, name string, allowed []string) error {
-	err := authz.Check(authz.Caller{Role: a.cfg.Role, Name: a.cfg.Name, Workload: workload}, name, allowed)
+// authorize returns an error, and counts it, unless the service's allowedCallers include caller.
+func (a *Agent) authorize(caller, service string, allowedCallers []string) error {
+	err := authz.Check(authz.Caller{Role: a.cfg.Role, Name: a.cfg.Name, Workload: caller}, service, allowedCallers)
 	if err == nil {
 		return nil
 	}
@@ -177,20 +173,20 @@ func (a *Agent) authorize(workload, name string, allowed []string) error {
 	return errcode.Wrap(errcode.Forbidden, "", err)
 }
 
-// noViewError explains why the agent has no cached endpoint list (view) for service name.
-func (a *Agent) noViewError(name string) error {
+// noViewError explains why the agent has no cached view of a service.
+func (a *Agent) noViewError(service string) error {
 	s := a.cfg.Resolver.Status()
 	for _, v := range s.Services {
 		switch {
-		case v.Service != name || v.RejectReason == "":
+		case v.Service != service || v.RejectReason == "":
 		case v.LimitExceeded:
-			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached endpoints for %s: %s", name, v.RejectReason)
+			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached endpoints for %s: %s", service, v.RejectReason)
 		default:
-			return a.deniedError(name, v.RejectReason)
+			return a.recordDenial(service, v.RejectReason)
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", name)
+		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", service)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached endpoints for %s yet", name)
+	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached endpoints for %s yet", service)
 }

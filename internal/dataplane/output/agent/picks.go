@@ -11,10 +11,9 @@ import (
 )
 
 const (
-	// maxOpenPicks limits the picks (endpoints handed out) whose request outcome is not yet reported.
-	// Beyond it, the oldest pick of the program with the most is dropped.
+	// maxOpenPicks limits the results of [Agent.Pick] that are waiting for an outcome report.
 	maxOpenPicks = 20_000
-	// pickTTL is how long an unreported pick counts as in flight.
+	// pickTTL is how long a picked endpoint's request counts as in flight without an outcome report.
 	pickTTL = 2 * time.Minute
 )
 
@@ -30,9 +29,9 @@ type pickTable struct {
 
 // openPick is an endpoint chosen for a workload's request, whose outcome is not yet reported.
 type openPick struct {
-	name, workload, service string // name is the pick ID
-	pick                    resolver.Pick
-	since                   time.Time
+	id, workload, service string
+	pick                  resolver.Pick
+	pickedAt              time.Time
 }
 
 func newPickTable(now func() time.Time) *pickTable {
@@ -41,22 +40,22 @@ func newPickTable(now func() time.Time) *pickTable {
 
 // add records an endpoint chosen for workload, and returns an ID for reporting the outcome.
 func (p *pickTable) add(workload, service string, pick resolver.Pick) string {
-	name := rand.Text()
+	id := rand.Text()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.byWorkload[workload] == nil {
 		p.byWorkload[workload] = list.New()
 	}
-	p.open[name] = p.byWorkload[workload].PushBack(&openPick{name: name, workload: workload, service: service, pick: pick, since: p.now()})
+	p.open[id] = p.byWorkload[workload].PushBack(&openPick{id: id, workload: workload, service: service, pick: pick, pickedAt: p.now()})
 	if len(p.open) > maxOpenPicks {
-		p.dropLocked(p.longestLocked().Front())
+		// A program that never reports outcomes must not evict the picks of others.
+		p.dropLocked(p.largestBacklogLocked().Front())
 	}
-	return name
+	return id
 }
 
-// longestLocked returns the longest of the programs' lists of unreported endpoint picks. Evicting
-// from it keeps a program that never reports outcomes from affecting others.
-func (p *pickTable) longestLocked() (longest *list.List) {
+// largestBacklogLocked returns the list of the caller with the most unreported [Agent.Pick] results.
+func (p *pickTable) largestBacklogLocked() (longest *list.List) {
 	for _, l := range p.byWorkload {
 		if longest == nil || l.Len() > longest.Len() {
 			longest = l
@@ -65,12 +64,12 @@ func (p *pickTable) longestLocked() (longest *list.List) {
 	return longest
 }
 
-// take removes and returns a pick if it belongs to the workload.
-func (p *pickTable) take(workload, pickID string) (*openPick, bool) {
+// take removes and returns the [Agent.Pick] result with the given ID, if it was issued to caller.
+func (p *pickTable) take(caller, pickID string) (*openPick, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.open[pickID]
-	if e == nil || e.Value.(*openPick).workload != workload {
+	if e == nil || e.Value.(*openPick).workload != caller {
 		return nil, false
 	}
 	return p.removeLocked(e), true
@@ -78,23 +77,23 @@ func (p *pickTable) take(workload, pickID string) (*openPick, bool) {
 
 func (p *pickTable) removeLocked(e *list.Element) *openPick {
 	o := e.Value.(*openPick)
-	delete(p.open, o.name)
+	delete(p.open, o.id)
 	if p.byWorkload[o.workload].Remove(e); p.byWorkload[o.workload].Len() == 0 {
 		delete(p.byWorkload, o.workload)
 	}
 	return o
 }
 
-// dropLocked discards an endpoint pick with no reported outcome, without affecting health.
+// dropLocked discards the openPick in e, without affecting its endpoint's health.
 func (p *pickTable) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
 
-func (p *pickTable) dropAll() { p.dropOlder(math.MinInt64) }
+func (p *pickTable) dropAll() { p.dropOlderThan(math.MinInt64) }
 
-func (p *pickTable) dropOlder(maxAge time.Duration) {
+func (p *pickTable) dropOlderThan(maxAge time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.byWorkload {
-		for e := l.Front(); e != nil && p.now().Sub(e.Value.(*openPick).since) > maxAge; e = l.Front() {
+		for e := l.Front(); e != nil && p.now().Sub(e.Value.(*openPick).pickedAt) > maxAge; e = l.Front() {
 			p.dropLocked(e)
 		}
 	}

@@ -14,7 +14,7 @@ func TestPickTable_ExpiresUnfinishedPicks(t *testing.T) {
 	now = now.Add(pickTTL)
 	late := p.add("web", "payments", resolver.Pick{})
 	now = now.Add(time.Second)
-	p.dropOlder(pickTTL)
+	p.dropOlderThan(pickTTL)
 	if _, ok := p.take("web", early); ok {
 		t.Error("the pick is still open after its TTL")
 	}

@@ -81,13 +81,13 @@ func messageOrNil[T any](resp *connect.Response[T]) *T {
 }
 
 // parseQuery parses the query string and rejects unknown parameters.
-func parseQuery(r *http.Request, known ...string) (url.Values, error) {
+func parseQuery(r *http.Request, allowedParams ...string) (url.Values, error) {
 	q, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, "", "cannot parse the query string: %w", err)
 	}
 	for name := range q {
-		if !slices.Contains(known, name) {
+		if !slices.Contains(allowedParams, name) {
 			return nil, errcode.New(errcode.Invalid, "", "unknown query parameter %q", name)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// Resolve returns the agent's cached endpoint list for a service.
+// Resolve returns the agent's cached view of a service.
 func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
 	r, err := a.resolve(ctx, workloadFromContext(ctx), name, req.Msg.GetWait().AsDuration())

@@ -23,7 +23,7 @@ import (
 
 type workloadKey struct{}
 
-// workloadFromContext returns the calling workload, or "" for the agent itself.
+// workloadFromContext returns the name of the calling program, or "" for the agent itself.
 func workloadFromContext(ctx context.Context) string {
 	w, _ := ctx.Value(workloadKey{}).(string)
 	return w

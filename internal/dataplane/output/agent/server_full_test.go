@@ -36,7 +36,7 @@ func startLimitedServer(t *testing.T) (address string, full *atomic.Bool) {
 		},
 	})
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
-	s.Views.Begin(e)
+	s.Views.BeginTerm(e)
 	s.Views.Publish(&view.Service{
 		Name: "payments", Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: 1},
 		Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")},

@@ -12,9 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// send sends a welcome with the leader's epoch, then heartbeats and route updates until the stream
-// closes. cached identifies the table that the gateway already has.
-func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
+// sendLoop sends a welcome with the leader's epoch, then heartbeats and route updates until the
+// stream closes. gatewayTable identifies the table that the gateway had when it connected.
+func (gs *gatewayStream) sendLoop(epoch view.Epoch, gatewayTable *pb.SnapshotRef) error {
 	welcome := &pb.RouteWelcome{Epoch: wire.EpochProto(epoch)}
 	if err := gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
@@ -23,9 +23,9 @@ func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	defer heartbeat.Stop()
 	var last *routetable.Table
 	for {
-		t, offered := gs.s.next(gs)
+		t, offered := gs.s.tableToSend(gs)
 		if t != nil && t != last {
-			m, err := gs.s.frame(gs, last, cached, t)
+			m, err := gs.s.encodeUpdate(gs, last, gatewayTable, t)
 			if err != nil {
 				return err
 			}
@@ -49,87 +49,86 @@ func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 
 // sendRejection tells the gateway why the server is ending its stream, if it is still open.
 func (gs *gatewayStream) sendRejection() error {
-	gs.once.Do(func() {})
+	gs.abortOnce.Do(func() {})
 	if gs.rejection == nil || gs.stream.Context().Err() != nil {
 		return gs.ctx.Err()
 	}
 	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: gs.rejection}})
 }
 
-// next returns the newest route table, and a channel that is closed when another is published. It
-// marks the table as sent to gs in advance, because a message can arrive even if Send fails.
-func (s *Server) next(gs *gatewayStream) (*routetable.Table, <-chan struct{}) {
+// tableToSend returns the newest route table, and a channel that is closed when another is published.
+// It records the table as sent to gs, because a message can arrive even if Send fails.
+func (s *Server) tableToSend(gs *gatewayStream) (*routetable.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.members[gs.name]; s.newest != nil && m != nil && m.stream == gs {
+	if m := s.gateways[gs.name]; s.newest != nil && m != nil && m.stream == gs {
 		m.state.Sent = s.newest.Version
 	}
 	return s.newest, s.offered.Wait()
 }
 
-// frameKey is the cache key of a route table update from version base (zero for a full table) to
-// version to. digest is the base table's, or empty if the update is computed from its version alone.
-type frameKey struct {
-	base   view.Version
-	digest string
-	to     view.Version
+// updateKey identifies an encoded route table update in the server's cache.
+type updateKey struct {
+	base       view.Version // zero if the update is a full table
+	baseDigest string       // empty if the server does not have the base table
+	target     view.Version
 }
 
-// frame is a route table update that is encoded once and shared between gateways' streams.
-type frame struct {
+// encodedUpdate is a route table update that is encoded once and shared between gateways' streams.
+type encodedUpdate struct {
 	once sync.Once
 	msg  grpc.PreparedMsg
 	err  error
 }
 
-// frame returns the encoded delta to t from the last table sent, or else from the gateway's cached
-// version. A gateway whose routes differ from the published ones gets the full table.
-func (s *Server) frame(gs *gatewayStream, last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (*grpc.PreparedMsg, error) {
+// encodeUpdate returns the message that brings a gateway to the target table. The message is a delta
+// from lastSent or, if that is nil, from gatewayTable. A gateway with drifted routes gets them all.
+func (s *Server) encodeUpdate(gs *gatewayStream, lastSent *routetable.Table, gatewayTable *pb.SnapshotRef, target *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
-	case s.drifted(gs):
-		last, cached = nil, nil
-	case last == nil:
-		last = s.findBase(cached, t)
+	case s.hasDrifted(gs):
+		lastSent, gatewayTable = nil, nil
+	case lastSent == nil:
+		lastSent = s.findBase(gatewayTable, target)
 	}
-	key, delta := chooseDelta(last, cached, t)
+	key, delta := chooseDelta(lastSent, gatewayTable, target)
 	s.mu.Lock()
-	fr := s.frames[key]
-	if fr == nil {
-		fr = &frame{}
-		s.frames[key] = fr
+	update := s.updateCache[key]
+	if update == nil {
+		update = &encodedUpdate{}
+		s.updateCache[key] = update
 	}
 	s.mu.Unlock()
-	fr.once.Do(func() {
+	update.once.Do(func() {
 		m := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(delta())}}
-		fr.err = fr.msg.Encode(gs.stream, m)
+		update.err = update.msg.Encode(gs.stream, m)
 	})
-	return &fr.msg, fr.err
+	return &update.msg, update.err
 }
 
-// chooseDelta returns the cache key and a builder for the cheapest update to table t. It starts from
-// last if known, or else from the gateway's cached version. If that version's content differs from
-// the server's, the gateway's digest check fails and it requests a full table.
-func chooseDelta(last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (frameKey, func() routetable.Delta) {
-	v := wire.Version(cached.GetVersion())
+// chooseDelta returns a key for the smallest update to the target table, and a function that builds
+// the update. The update starts from base or, if base is nil, from the version in gatewayTable.
+func chooseDelta(base *routetable.Table, gatewayTable *pb.SnapshotRef, target *routetable.Table) (updateKey, func() routetable.Delta) {
+	v := wire.Version(gatewayTable.GetVersion())
 	switch {
-	case last != nil && last.Version.Compare(t.Version) != view.Incomparable:
-		return frameKey{last.Version, last.Digest.String(), t.Version}, func() routetable.Delta { return t.DeltaFrom(last) }
-	case last != nil || v.IsZero() || v == t.Version || cached.GetDigest() == "":
-		return frameKey{to: t.Version}, t.FullDelta
+	case base != nil && base.Version.Compare(target.Version) != view.Incomparable:
+		return updateKey{base.Version, base.Digest.String(), target.Version}, func() routetable.Delta { return target.DeltaFrom(base) }
+	case base != nil || v.IsZero() || v == target.Version || gatewayTable.GetDigest() == "":
+		return updateKey{target: target.Version}, target.FullDelta
 	}
-	d := t.Delta(v, true)
-	return frameKey{base: d.Base, to: t.Version}, func() routetable.Delta { return d }
+	// If the gateway's copy of v is wrong, its digest check fails and it requests a full table.
+	d := target.DeltaSince(v, true)
+	return updateKey{base: d.Base, target: target.Version}, func() routetable.Delta { return d }
 }
 
-// findBase returns the table that a gateway has cached, as the base for a delta to t, or nil if the
-// server no longer has it. If its content equals t's, the result is t with the cached version.
-func (s *Server) findBase(cached *pb.SnapshotRef, t *routetable.Table) *routetable.Table {
-	v, digest := wire.Version(cached.GetVersion()), cached.GetDigest()
-	if v.IsZero() || digest == "" || v.Compare(t.Version) == view.Incomparable || v.Compare(t.Version) == view.Newer {
+// findBase returns the table that gatewayTable refers to, as the base for a delta to target. It
+// returns nil if the server has no such table.
+func (s *Server) findBase(gatewayTable *pb.SnapshotRef, target *routetable.Table) *routetable.Table {
+	v, digest := wire.Version(gatewayTable.GetVersion()), gatewayTable.GetDigest()
+	if v.IsZero() || digest == "" || v.Compare(target.Version) == view.Incomparable || v.Compare(target.Version) == view.Newer {
 		return nil
 	}
-	if digest == t.Digest.String() {
-		same := *t
+	if digest == target.Digest.String() {
+		same := *target
 		same.Version = v
 		return &same
 	}

@@ -45,19 +45,19 @@ type Server struct {
 	pb.UnimplementedRouteServiceServer
 	cfg Config
 
-	mu      sync.Mutex
-	newest  *routetable.Table
-	recent  []*routetable.Table // oldest first
-	offered notify.Broadcast    // on each Offer
-	frames  map[frameKey]*frame
-	streams map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
-	members map[string]*member        // keyed by gateway name
-	changed notify.Broadcast          // on each change of States
-	standby bool                      // between StepDown and BecomeLeader
+	mu          sync.Mutex
+	newest      *routetable.Table
+	recent      []*routetable.Table // oldest first
+	offered     notify.Broadcast    // on each Offer
+	updateCache map[updateKey]*encodedUpdate
+	streams     map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
+	gateways    map[string]*gatewayRecord // keyed by gateway name
+	changed     notify.Broadcast          // on each change of States
+	standby     bool                      // between StepDown and BecomeLeader
 }
 
-// member is the server's record of a registered gateway, whether or not it is still connected.
-type member struct {
+// gatewayRecord is the state of a registered gateway, whether or not it is still connected.
+type gatewayRecord struct {
 	state    routing.GatewayState
 	stream   *gatewayStream // the last admitted stream, which may be closed
 	lastSeen time.Time
@@ -75,10 +75,10 @@ func New(cfg Config) *Server {
 	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Server{
-		cfg:     cfg,
-		frames:  map[frameKey]*frame{},
-		streams: map[string]*gatewayStream{},
-		members: map[string]*member{},
+		cfg:         cfg,
+		updateCache: map[updateKey]*encodedUpdate{},
+		streams:     map[string]*gatewayStream{},
+		gateways:    map[string]*gatewayRecord{},
 	}
 }
 
@@ -93,9 +93,9 @@ func ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// Offer publishes t to current and future gateways without waiting for them. It ignores older tables
-// from the same store, and all tables between StepDown and BecomeLeader. Gateways whose routes
-// differ from the published ones receive t in full, even if it was published before.
+// Offer publishes t to current and future gateways without waiting for them. It does nothing if t is
+// older than the current table or the server has stepped down. Offering a table again repairs
+// gateways whose routes have drifted.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
 		return
@@ -118,20 +118,20 @@ func (s *Server) Offer(t *routetable.Table) {
 	if len(s.recent) > maxRecent {
 		s.recent = slices.Clone(s.recent[1:])
 	}
-	clear(s.frames)
+	clear(s.updateCache)
 	s.offered.Notify()
 }
 
-// shareUnchanged returns an equivalent of t that shares unchanged routes with last.
-func shareUnchanged(last, t *routetable.Table) *routetable.Table {
-	if last == nil {
+// shareUnchanged returns a copy of t that shares the memory of unchanged routes with oldTable.
+func shareUnchanged(oldTable, t *routetable.Table) *routetable.Table {
+	if oldTable == nil {
 		return t
 	}
-	out, err := last.Apply(t.DeltaFrom(last))
-	if err != nil { // unreachable: the delta is based on last
+	out, err := oldTable.Apply(t.DeltaFrom(oldTable))
+	if err != nil { // unreachable: the delta is based on oldTable
 		return t
 	}
-	out.Floor = t.Floor
+	out.MinDeltaBase = t.MinDeltaBase
 	return out
 }
 
@@ -140,8 +140,8 @@ func (s *Server) States() []routing.GatewayState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Clock()
-	out := make([]routing.GatewayState, 0, len(s.members))
-	for _, m := range s.members {
+	out := make([]routing.GatewayState, 0, len(s.gateways))
+	for _, m := range s.gateways {
 		g := m.state
 		g.Rejected = maps.Clone(g.Rejected)
 		g.SinceLastSeen = now.Sub(m.lastSeen)
@@ -165,8 +165,8 @@ func (s *Server) StepDown(reason, leader string) {
 		f.abort(&pb.StreamRejection{Reason: reason, Leader: leader})
 	}
 	s.newest, s.recent = nil, nil
-	clear(s.frames)
-	clear(s.members)
+	clear(s.updateCache)
+	clear(s.gateways)
 	s.changed.Notify()
 }
 

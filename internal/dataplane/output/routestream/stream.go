@@ -22,16 +22,16 @@ const helloTimeout = 5 * time.Second
 // gatewayStream is one gateway's stream, shared by the handler, a reader and a sender goroutine. Once
 // the sender starts, only it may send.
 type gatewayStream struct {
-	s      *Server
-	stream pb.RouteService_WatchRoutesServer
-	name   string
-	ctx    context.Context // canceled when the stream closes or is replaced
-	cancel context.CancelFunc
-	in     chan *pb.WatchRoutesRequest // closed by the reader
+	s        *Server
+	stream   pb.RouteService_WatchRoutesServer
+	name     string
+	ctx      context.Context // canceled when the stream closes or is replaced
+	cancel   context.CancelFunc
+	incoming chan *pb.WatchRoutesRequest // closed by the reader
 
-	once      sync.Once
+	abortOnce sync.Once
 	rejection *pb.StreamRejection // set by abort before cancel
-	readErr   error               // written before in is closed
+	readErr   error               // written before incoming is closed
 }
 
 // WatchRoutes serves one gateway until either side ends it.
@@ -43,7 +43,7 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 	if err := stream.SendHeader(nil); err != nil { // shows the client that the server is reachable
 		return err
 	}
-	f := &gatewayStream{s: s, stream: stream, name: name, in: make(chan *pb.WatchRoutesRequest)}
+	f := &gatewayStream{s: s, stream: stream, name: name, incoming: make(chan *pb.WatchRoutesRequest)}
 	f.ctx, f.cancel = context.WithCancel(stream.Context())
 	defer f.cancel()
 	go f.read()
@@ -51,14 +51,14 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 	if err != nil {
 		return err
 	}
-	s.replace(f)
+	s.replaceStream(f)
 	defer s.markDisconnected(f)
 	g := stateFromHello(hello)
 	epoch, err := s.cfg.Admit(f.ctx, g)
 	if err != nil {
-		return f.reject(err)
+		return f.denyAdmission(err)
 	}
-	if !s.addMember(f, g, epoch) {
+	if !s.addGateway(f, g, epoch) {
 		return f.finalStatus(nil)
 	}
 	return f.serve(epoch, hello.GetServing())
@@ -67,7 +67,7 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 // read receives messages until the stream closes. It updates the last-seen time even while the
 // handler is busy.
 func (gs *gatewayStream) read() {
-	defer close(gs.in)
+	defer close(gs.incoming)
 	for {
 		m, err := gs.stream.Recv()
 		if err != nil {
@@ -76,7 +76,7 @@ func (gs *gatewayStream) read() {
 		}
 		gs.s.markSeen(gs)
 		select {
-		case gs.in <- m:
+		case gs.incoming <- m:
 		case <-gs.ctx.Done():
 			gs.readErr = gs.ctx.Err()
 			return
@@ -86,7 +86,7 @@ func (gs *gatewayStream) read() {
 
 func (gs *gatewayStream) awaitHello() (*pb.RouteHello, error) {
 	select {
-	case m, ok := <-gs.in:
+	case m, ok := <-gs.incoming:
 		if !ok {
 			return nil, gs.finalStatus(gs.readErr)
 		}
@@ -113,7 +113,8 @@ func stateFromHello(h *pb.RouteHello) routing.GatewayState {
 	}
 }
 
-func (gs *gatewayStream) reject(err error) error {
+// denyAdmission sends err to the gateway as the reason it cannot join, and returns the RPC's result.
+func (gs *gatewayStream) denyAdmission(err error) error {
 	if gs.ctx.Err() != nil {
 		return gs.finalStatus(nil)
 	}
@@ -125,38 +126,38 @@ func (gs *gatewayStream) reject(err error) error {
 	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: r}})
 }
 
-// stuckTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
+// senderExitTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
 // handler then returns, which unblocks a stalled Send.
-const stuckTimeout = 200 * time.Millisecond
+const senderExitTimeout = 200 * time.Millisecond
 
 // serve runs until the gateway deregisters or the stream fails or is aborted.
-func (gs *gatewayStream) serve(epoch view.Epoch, cached *pb.SnapshotRef) error {
-	sent := make(chan error, 1)
-	go func() { sent <- gs.send(epoch, cached) }()
-	err, failed := gs.listen(epoch, sent)
+func (gs *gatewayStream) serve(epoch view.Epoch, gatewayTable *pb.SnapshotRef) error {
+	sendResult := make(chan error, 1)
+	go func() { sendResult <- gs.sendLoop(epoch, gatewayTable) }()
+	err, senderExited := gs.handleMessages(epoch, sendResult)
 	gs.cancel()
-	if !failed {
+	if !senderExited {
 		select {
-		case <-sent:
-		case <-time.After(stuckTimeout):
+		case <-sendResult:
+		case <-time.After(senderExitTimeout):
 		}
 	}
 	return err
 }
 
-// listen handles the gateway's messages until the stream closes. sent delivers the sending
-// goroutine's result, and failed reports whether that goroutine has already exited.
-func (gs *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error, failed bool) {
+// handleMessages processes the gateway's messages until the stream ends. It also returns if the
+// sending goroutine exits, which that goroutine signals on sendResult.
+func (gs *gatewayStream) handleMessages(epoch view.Epoch, sendResult <-chan error) (err error, senderExited bool) {
 	for {
 		select {
-		case m, ok := <-gs.in:
+		case m, ok := <-gs.incoming:
 			if !ok {
 				return gs.finalStatus(gs.readErr), false
 			}
-			if leaves, err := gs.handle(m, epoch); leaves || err != nil {
+			if leaves, err := gs.handleMessage(m, epoch); leaves || err != nil {
 				return err, false
 			}
-		case err := <-sent:
+		case err := <-sendResult:
 			if gs.ctx.Err() != nil {
 				err = gs.finalStatus(nil)
 			}
@@ -167,8 +168,8 @@ func (gs *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error,
 	}
 }
 
-// handle processes one message from the gateway, and reports whether the gateway deregistered.
-func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (deregistered bool, err error) {
+// handleMessage processes one message, and reports whether the gateway deregistered.
+func (gs *gatewayStream) handleMessage(m *pb.WatchRoutesRequest, epoch view.Epoch) (deregistered bool, err error) {
 	switch m := m.GetMessage().(type) {
 	case *pb.WatchRoutesRequest_Ack:
 		gs.s.recordAck(gs, m.Ack, epoch)
@@ -180,7 +181,7 @@ func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (der
 				return false, status.Errorf(codes.Unavailable, "cannot remove the gateway from the cluster: %v", err)
 			}
 		}
-		gs.s.removeMember(gs)
+		gs.s.removeGateway(gs)
 		return true, nil
 	case *pb.WatchRoutesRequest_Hello:
 		return false, status.Error(codes.InvalidArgument, "duplicate hello message")
@@ -190,7 +191,7 @@ func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (der
 
 // abort cancels the stream without waiting. The gateway is sent r unless sending is stalled.
 func (gs *gatewayStream) abort(r *pb.StreamRejection) {
-	gs.once.Do(func() {
+	gs.abortOnce.Do(func() {
 		gs.rejection = r
 		gs.cancel()
 	})
@@ -198,7 +199,7 @@ func (gs *gatewayStream) abort(r *pb.StreamRejection) {
 
 // finalStatus returns the gRPC status with which the stream closes.
 func (gs *gatewayStream) finalStatus(readErr error) error {
-	gs.once.Do(func() {}) // prevents later writes to rejection
+	gs.abortOnce.Do(func() {}) // prevents later writes to rejection
 	switch {
 	case gs.rejection != nil:
 		return status.Error(codes.Aborted, gs.rejection.GetReason())

@@ -25,8 +25,8 @@ type AdmissionParams struct {
 	Population int
 	// Share is the number of subscribers that each server admits per admission.Window.
 	Share int
-	// Floor is the minimum admission rate of the region.
-	Floor admission.Floor
+	// Floor is the lowest value that the region-wide rate limit can take.
+	Floor admission.MinLimit
 }
 
 // Equal reports whether p and o are the same.
@@ -34,17 +34,17 @@ func (p AdmissionParams) Equal(o AdmissionParams) bool {
 	return p.Population == o.Population && p.Share == o.Share && p.Floor == o.Floor && slices.Equal(p.Relays, o.Relays)
 }
 
-// spread returns the longest random delay that clients should add before reconnecting: the time that
-// the region needs to admit one server's subscribers, capped at admission.Window.
-func (p AdmissionParams) spread() time.Duration {
+// reconnectJitter returns the longest random delay that clients should add before reconnecting. It is
+// the time needed to readmit one server's subscribers, capped at admission.Window.
+func (p AdmissionParams) reconnectJitter() time.Duration {
 	perServer := p.Population / max(1, len(p.Relays))
-	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.Limit(p.Population)))
+	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.RegionLimit(p.Population)))
 }
 
 func (p AdmissionParams) proto(role string) *pb.AdmissionParams {
 	out := &pb.AdmissionParams{Relays: p.Relays}
 	if !isPriorityRole(role) {
-		out.Spread = durationpb.New(p.spread())
+		out.Spread = durationpb.New(p.reconnectJitter())
 	}
 	if role == acks.RoleRelay {
 		out.Population, out.Share, out.Floor = uint32(p.Population), uint32(p.Share), uint32(p.Floor)
@@ -55,30 +55,30 @@ func (p AdmissionParams) proto(role string) *pb.AdmissionParams {
 // Admission limits the rate of new streams. On the leader it also counts the region's subscribers
 // and divides the rate among the relays.
 type Admission struct {
-	index   *index
-	acks    *acks.Tracker
-	atRelay bool
-	floor   admission.Floor
-	gate    gate
+	index        *index
+	acks         *acks.Tracker
+	isRelay      bool
+	minRateLimit admission.MinLimit
+	rateLimit    streamLimiter
 
 	// Guarded by index.mu.
-	relays     map[string]*subscriber // connected relays that have reported their state, by name
-	population admission.Population
-	sentSpread time.Duration // the jitter last sent to all subscribers
+	relays             map[string]*subscriber // connected relays that have reported their state, by name
+	subscriberEstimate admission.SubscriberEstimate
+	sentJitter         time.Duration // the reconnect jitter last sent to all subscribers
 }
 
-// gate rate-limits new streams. It has its own lock, so rejections do not slow down open streams.
-type gate struct {
+// streamLimiter rate-limits new streams. Its own lock keeps rejections from slowing open streams.
+type streamLimiter struct {
 	sync.Mutex
-	limiter            *admission.Gate // nil means unlimited
-	admitted, rejected [2]uint64       // by class
+	limiter            *admission.Limiter // nil means unlimited
+	admitted, rejected [2]uint64          // stream counts, indexed by priority
 }
 
 // SetParams applies the relay list and connection rate limits that a relay got from the leader.
-func (a *Admission) SetParams(d AdmissionParams) {
+func (a *Admission) SetParams(params AdmissionParams) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	a.setParamsLocked(d)
+	a.setParamsLocked(params)
 }
 
 // Params returns the current relay list and connection rate limits.
@@ -88,42 +88,42 @@ func (a *Admission) Params() AdmissionParams {
 	return a.index.params
 }
 
-// Restore adopts the previous leader's subscriber counts: the region's total, and those by service.
-func (a *Admission) Restore(population int, sessions map[string]int) {
+// Restore adopts the subscriber counts that the previous leader saved.
+func (a *Admission) Restore(regionTotal int, countByService map[string]int) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	a.population = admission.RestorePopulation(population, a.acks.Now())
+	a.subscriberEstimate = admission.NewSubscriberEstimate(regionTotal, a.acks.Now())
 	a.recomputeLocked()
-	a.acks.Inherit(a.population.Size(), sessions)
+	a.acks.InheritSessions(a.subscriberEstimate.Size(), countByService)
 }
 
-// Counts returns the number of admitted and rejected streams, indexed by admission.Class.
-func (a *Admission) Counts() (admitted, rejected [2]uint64) {
-	a.gate.Lock()
-	defer a.gate.Unlock()
-	return a.gate.admitted, a.gate.rejected
+// StreamCounts returns the number of admitted and rejected streams, indexed by priority (high, low).
+func (a *Admission) StreamCounts() (admitted, rejected [2]uint64) {
+	a.rateLimit.Lock()
+	defer a.rateLimit.Unlock()
+	return a.rateLimit.admitted, a.rateLimit.rejected
 }
 
-// minBroadcastSpread is the smallest reconnect jitter (spread) worth announcing to all clients.
-const minBroadcastSpread = 250 * time.Millisecond
+// minBroadcastJitter is the smallest reconnect jitter worth announcing to all clients.
+const minBroadcastJitter = 250 * time.Millisecond
 
-func (a *Admission) setParamsLocked(d AdmissionParams) {
-	a.gate.Lock()
-	if a.gate.limiter != nil && d.Share > 0 {
-		a.gate.limiter.SetLimit(d.Share)
+func (a *Admission) setParamsLocked(params AdmissionParams) {
+	a.rateLimit.Lock()
+	if a.rateLimit.limiter != nil && params.Share > 0 {
+		a.rateLimit.limiter.SetLimit(params.Share)
 	}
-	a.gate.Unlock()
-	if d.Equal(a.index.params) {
+	a.rateLimit.Unlock()
+	if params.Equal(a.index.params) {
 		return
 	}
 	// Compare with the last broadcast, so that gradual growth also reaches early subscribers.
-	spread := max(d.spread(), minBroadcastSpread)
-	all := !slices.Equal(d.Relays, a.index.params.Relays) || spread > 2*a.sentSpread || 2*spread < a.sentSpread
+	spread := max(params.reconnectJitter(), minBroadcastJitter)
+	all := !slices.Equal(params.Relays, a.index.params.Relays) || spread > 2*a.sentJitter || 2*spread < a.sentJitter
 	if all {
-		a.sentSpread = spread
+		a.sentJitter = spread
 	}
-	a.index.params = d
-	a.acks.SetReadmission(d.Share*max(1, len(d.Relays)-1), d.spread()) // assume one relay is down
+	a.index.params = params
+	a.acks.SetReconnectLimits(params.Share*max(1, len(params.Relays)-1), params.reconnectJitter()) // assume one relay is down
 	for _, sub := range a.index.subscribers {
 		if sub.open && (all || sub.IsRelay()) {
 			sub.paramsChanged = true
@@ -135,46 +135,46 @@ func (a *Admission) setParamsLocked(d AdmissionParams) {
 // recomputeLocked updates the relay list and admission rate from the connected subscribers and
 // relays. It does nothing on a relay.
 func (a *Admission) recomputeLocked() {
-	if a.atRelay {
+	if a.isRelay {
 		return
 	}
-	d := AdmissionParams{Floor: a.floor}
+	params := AdmissionParams{Floor: a.minRateLimit}
 	servers := 1
 	for _, sub := range a.relays {
-		if servers++; sub.state.GetAddress() != "" {
-			d.Relays = append(d.Relays, sub.state.GetAddress())
+		if servers++; sub.relayState.GetAddress() != "" {
+			params.Relays = append(params.Relays, sub.relayState.GetAddress())
 		}
 	}
-	slices.Sort(d.Relays)
-	a.population.Observe(a.acks.Now(), a.connectedLocked())
-	d.Population = a.population.Size()
-	if grown := d.Population - a.index.params.Population; grown >= 0 && grown < a.index.params.Population/20 {
-		d.Population = a.index.params.Population // do not broadcast small increases
+	slices.Sort(params.Relays)
+	a.subscriberEstimate.Observe(a.acks.Now(), a.countSubscribersLocked())
+	params.Population = a.subscriberEstimate.Size()
+	if grown := params.Population - a.index.params.Population; grown >= 0 && grown < a.index.params.Population/20 {
+		params.Population = a.index.params.Population // do not broadcast small increases
 	}
-	d.Share = d.Floor.Share(d.Population, servers)
-	a.setParamsLocked(d)
+	params.Share = params.Floor.ServerLimit(params.Population, servers)
+	a.setParamsLocked(params)
 }
 
-// connectedLocked counts direct subscribers and those of relays, but not the relays themselves.
-func (a *Admission) connectedLocked() int {
+// countSubscribersLocked counts direct subscribers and those of relays, but not the relays themselves.
+func (a *Admission) countSubscribersLocked() int {
 	n := a.index.open - a.index.relaysOpen
 	for _, sub := range a.relays {
-		n += int(min(sub.state.GetSubscribers(), maxRelaySubscribers))
+		n += int(min(sub.relayState.GetSubscribers(), maxRelaySubscribers))
 	}
 	return n
 }
 
-// Population returns the estimated number of subscribers in the region.
-func (a *Admission) Population() int {
+// EstimateSubscribers returns the estimated number of subscribers in the region.
+func (a *Admission) EstimateSubscribers() int {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
 	a.recomputeLocked()
-	return a.population.Size()
+	return a.subscriberEstimate.Size()
 }
 
 // setRelayStateLocked records a relay's address and subscriber count.
 func (a *Admission) setRelayStateLocked(sub *subscriber, m *pb.RelayState) {
-	sub.state = m
+	sub.relayState = m
 	a.relays[sub.Name] = sub
 	a.recomputeLocked()
 }
@@ -191,22 +191,22 @@ func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
 	if isPriorityRole(role) || hello.GetCacheEmpty() {
 		c = admission.HighPriority
 	}
-	a.gate.Lock()
-	defer a.gate.Unlock()
-	if a.gate.limiter == nil {
+	a.rateLimit.Lock()
+	defer a.rateLimit.Unlock()
+	if a.rateLimit.limiter == nil {
 		return nil
 	}
-	admitted, retry := a.gate.limiter.Admit(a.acks.Now(), c)
+	admitted, retry := a.rateLimit.limiter.Admit(a.acks.Now(), c)
 	if admitted {
-		a.gate.admitted[c]++
+		a.rateLimit.admitted[c]++
 		return nil
 	}
-	a.gate.rejected[c]++
+	a.rateLimit.rejected[c]++
 	if role == acks.RoleRelay || c == admission.LowPriority { // it, or its subscribers, may be using cached views
 		// Clients add up to a tenth as jitter, and may then have to find another server.
-		a.acks.Defer(retry + retry/10 + routing.Grace + admission.Window)
+		a.acks.RecordRateLimited(retry + retry/10 + routing.AckGracePeriod + admission.Window)
 	}
-	st := status.Newf(codes.ResourceExhausted, "too many subscribers are connecting (limit %d per %s); retry after %s", a.gate.limiter.Limit(), admission.Window, retry.Round(time.Millisecond))
+	st := status.Newf(codes.ResourceExhausted, "too many subscribers are connecting (limit %d per %s); retry after %s", a.rateLimit.limiter.Limit(), admission.Window, retry.Round(time.Millisecond))
 	with, err := st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(retry)})
 	if err != nil {
 		return st.Err()

@@ -34,7 +34,7 @@ func (r *rawStream) changes() (out []viewdiff.Change) {
 
 func TestBatch_ContainsAllPendingChanges(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	published := map[string]*view.Service{}
 	for i, name := range []string{"a", "b", "c"} {
 		published[name] = smallView(name, uint64(i+1))
@@ -55,7 +55,7 @@ func smallView(name string, counter uint64) *view.Service { return published(fir
 
 func TestBatch_CoalescesChangesForStalledSubscriber(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	services := []string{"a", "b", "c"}
 	counter := uint64(0)
 	publish := func() {

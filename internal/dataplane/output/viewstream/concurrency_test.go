@@ -44,7 +44,7 @@ func (r *rawStream) ackAll() {
 
 func TestServer_ConcurrentPublishAckAndInspect(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	const subscribers, services, rounds = 20, 4, 150
 	name := func(i int) string { return fmt.Sprint("s", i%services) }
 	for i := range services {
@@ -67,9 +67,9 @@ func TestServer_ConcurrentPublishAckAndInspect(t *testing.T) {
 		return true
 	})
 	inspections := []func(string){
-		func(string) { s.Inspector.Tallies() }, func(service string) { s.Acks.StaleCallers(service, []string{"i0002"}) }, func(service string) { s.Acks.Propagation(service) },
-		func(service string) { s.Inspector.Subscriptions(context.Background(), service, 0) }, func(string) { s.Acks.Load() }, func(string) { s.Inspector.Subscribers() },
-		func(string) { s.Acks.MissedObjectives() }, func(string) { s.Acks.Propagations() }, func(string) { s.Acks.Collector().Collect(make(chan prometheus.Metric, 100)) },
+		func(string) { s.Inspector.TakeTallies() }, func(service string) { s.Acks.StaleCallers(service, []string{"i0002"}) }, func(service string) { s.Acks.Propagation(service) },
+		func(service string) { s.Inspector.Subscriptions(context.Background(), service, 0) }, func(string) { s.Acks.SampleLoad() }, func(string) { s.Inspector.Subscribers() },
+		func(string) { s.Acks.SlowPropagationByService() }, func(string) { s.Acks.Propagations() }, func(string) { s.Acks.Collector().Collect(make(chan prometheus.Metric, 100)) },
 	}
 	last := uint64(services)
 	for n := range rounds {
@@ -84,7 +84,7 @@ func TestServer_ConcurrentPublishAckAndInspect(t *testing.T) {
 	eventually(t, "all clients have acknowledged the latest views", func() bool {
 		for i := range services {
 			r, _ := s.Acks.Propagation(name(i))
-			v := s.Inspector.Tallies()[i].GetVersions()
+			v := s.Inspector.TakeTallies()[i].GetVersions()
 			if len(v) != 1 || v[0].GetCounter() != r.Published.Counter || v[0].GetSubscribers() != subscribers {
 				return false
 			}

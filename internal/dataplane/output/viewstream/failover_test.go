@@ -20,9 +20,9 @@ import (
 // modelClient applies the same fencing and caching rules as the real client.
 type modelClient struct {
 	entry     *viewcache.Entry
-	marks     fence.Marks
+	marks     fence.HighestEpochs
 	disk      *viewcache.ServiceSnapshot
-	diskMarks fence.Marks
+	diskMarks fence.HighestEpochs
 	highest   map[string]view.Version // highest applied version, keyed by incarnation
 }
 
@@ -61,7 +61,7 @@ func (h *modelClient) subscribe(t *rapid.T, d *modelServer, at time.Duration) bo
 	}
 	sub := addTestSubscriber(d.s, "x", cached)
 	for f := d.s.take(sub); f != nil; f = d.s.take(sub) {
-		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.to), f.epoch)
+		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.target), f.epoch)
 		c, err := wire.Change(p, "", d.s.index.epoch)
 		if err != nil {
 			t.Fatal(err)
@@ -119,7 +119,7 @@ func (d *modelServer) syncFrom(t *rapid.T, c *modelServer, at time.Duration) {
 	if !d.upstream.subscribe(t, c, at) {
 		return
 	}
-	d.s.Views.Begin(c.s.index.epoch)
+	d.s.Views.BeginTerm(c.s.index.epoch)
 	if v := d.upstream.entry.Received(); v != nil && v.Epoch.Incarnation == c.s.index.epoch.Incarnation {
 		d.s.Views.Publish(v, viewdiff.Adds)
 	}
@@ -131,7 +131,7 @@ func TestFailover_ClientVersionNeverDecreases(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		now := time.Duration(0)
 		leader := &modelServer{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: "i0", Number: 1, Nonce: "n1"}}
-		leader.s.Views.Begin(leader.epoch)
+		leader.s.Views.BeginTerm(leader.epoch)
 		servers, counter := []*modelServer{leader}, uint64(0)
 		relays := []*modelServer{}
 		for range 2 {
@@ -154,12 +154,12 @@ func TestFailover_ClientVersionNeverDecreases(t *testing.T) {
 				publish(leader)
 			case 2: // a new leader; the previous one keeps serving
 				leader = &modelServer{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: leader.epoch.Incarnation, Number: leader.epoch.Number + 1, Nonce: fmt.Sprint("n", now)}}
-				leader.s.Views.Begin(leader.epoch)
+				leader.s.Views.BeginTerm(leader.epoch)
 				servers, counter = append(servers, leader), 0
 				publish(leader)
 			case 3: // the store is lost
 				leader = &modelServer{s: New(Config{Unlimited: true}), epoch: view.Epoch{Incarnation: fmt.Sprint("i", now), Number: 1, Nonce: "n"}}
-				leader.s.Views.Begin(leader.epoch)
+				leader.s.Views.BeginTerm(leader.epoch)
 				servers, counter = append(servers, leader), 0
 				publish(leader)
 			case 4, 5: // a relay connects to a replica that may no longer be the leader
@@ -181,7 +181,7 @@ func TestFailover_ClientVersionNeverDecreases(t *testing.T) {
 func TestFailover_StaleRelaySendsNothing(t *testing.T) {
 	fresh, stale := New(Config{Relay: true}), New(Config{Relay: true})
 	for _, s := range []*Server{fresh, stale} {
-		s.Views.Begin(epoch)
+		s.Views.BeginTerm(epoch)
 		s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	}
 	newest := published("a", 9, 5)
@@ -190,7 +190,7 @@ func TestFailover_StaleRelaySendsNothing(t *testing.T) {
 		for _, s := range []*Server{stale, fresh} {
 			sub := addTestSubscriber(s, "x", newest)
 			if f := s.take(sub); f != nil {
-				t.Fatalf("sent version %s, want nothing", f.to.Version)
+				t.Fatalf("sent version %s, want nothing", f.target.Version)
 			}
 			s.disconnect(sub)
 		}
@@ -198,17 +198,17 @@ func TestFailover_StaleRelaySendsNothing(t *testing.T) {
 	later := published("a", 10, 5)
 	stale.Views.Publish(later, viewdiff.Adds)
 	sub := addTestSubscriber(stale, "x", newest)
-	if f := stale.take(sub); f == nil || f.to != later {
+	if f := stale.take(sub); f == nil || f.target != later {
 		t.Error("the relay did not send the newer view after catching up")
 	}
 }
 
 func TestSubscribe_RejectsFalseEmptyCacheClaim(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	one := published("a", 1, 3)
 	s.Views.Publish(one, viewdiff.Adds)
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(sub, &pb.SubscribeHello{Name: "liar", CacheEmpty: true})
 	names := func() error {
 		return s.handleRequest(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
@@ -229,8 +229,8 @@ func TestSubscribe_RejectsFalseEmptyCacheClaim(t *testing.T) {
 
 func TestSubscribe_RedirectsToRelaysUnlessTheyFailed(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
-	relay := &subscriber{s: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	s.Views.BeginTerm(epoch)
+	relay := &subscriber{server: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(relay, &pb.SubscribeHello{Name: "r"})
 	if err := s.handleRequest(relay, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:7710", Subscribers: 70_000}}}); err != nil {
 		t.Fatal(err)
@@ -240,16 +240,16 @@ func TestSubscribe_RedirectsToRelaysUnlessTheyFailed(t *testing.T) {
 		failed     bool
 		redirected bool
 	}{{"caller", false, true}, {"service", false, true}, {"agent", false, true}, {"caller", true, false}, {"gateway", false, false}, {acks.RoleRelay, false, false}} {
-		sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: c.role}, cancel: func() {}}
+		sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: c.role}, cancel: func() {}}
 		if redirected := s.redirect(sub, &pb.SubscribeHello{RelaysFailed: c.failed}); redirected != c.redirected || redirected && (len(sub.rejection.GetAlternatives()) != 1 || sub.rejection.GetAlternatives()[0] != "r:7710") {
 			t.Errorf("role %s, relays failed %v: redirected = %v, alternatives %v", c.role, c.failed, redirected, sub.rejection.GetAlternatives())
 		}
 	}
-	if d := s.Admission.Params(); d.Share != 70_000/20/2 || d.spread() != 10*time.Second {
-		t.Errorf("admission parameters for two servers and %d subscribers: %s", s.Admission.Population(), d)
+	if d := s.Admission.Params(); d.Share != 70_000/20/2 || d.reconnectJitter() != 10*time.Second {
+		t.Errorf("admission parameters for two servers and %d subscribers: %s", s.Admission.EstimateSubscribers(), d)
 	}
 	s.disconnect(relay)
-	if sub := (&subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller"}, cancel: func() {}}); s.redirect(sub, &pb.SubscribeHello{}) {
+	if sub := (&subscriber{server: s, Subscriber: acks.Subscriber{Role: "caller"}, cancel: func() {}}); s.redirect(sub, &pb.SubscribeHello{}) {
 		t.Error("redirected to a disconnected relay")
 	}
 	if err := s.handleRequest(addTestSubscriber(s, "g"), &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{}}}); err == nil {
@@ -259,7 +259,7 @@ func TestSubscribe_RedirectsToRelaysUnlessTheyFailed(t *testing.T) {
 
 func TestSubscribe_MissedDeletionIsSentAsChange(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	cached := published("a", 1, 4)
 	s.Views.Publish(cached, viewdiff.Adds)
 	s.Views.Publish(published("a", 2, 3), viewdiff.Removes)
@@ -270,7 +270,7 @@ func TestSubscribe_MissedDeletionIsSentAsChange(t *testing.T) {
 	if f == nil || f.base == nil {
 		t.Fatal("sent nothing or a full view, want a change")
 	}
-	after, err := viewdiff.Apply(cached, viewdiff.NewChange(f.base, f.to))
+	after, err := viewdiff.Apply(cached, viewdiff.NewChange(f.base, f.target))
 	if err != nil || !after.Deleted || len(after.Endpoints) != 0 {
 		t.Errorf("Apply = %+v, %v; want a deleted view", after, err)
 	}

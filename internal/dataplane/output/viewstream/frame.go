@@ -13,49 +13,48 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// frameKey identifies a cached delta by the view that it starts from. Zero means a full view.
+// frameKey identifies a cached update by the view that it applies to. Zero means a full view.
 type frameKey struct {
 	base   view.Version
 	digest viewdiff.Digest
 }
 
-// frame is an update from one view of a service to another. It caches its encodings, as a message of
-// its own and as part of a batch, so that all streams can share them.
+// frame is an update from one view of a service to another. It is encoded once for all streams.
 type frame struct {
-	base, to *view.Service // base may be nil
-	epoch    view.Epoch    // from the preceding welcome message
-	kind     viewdiff.ChangeKind
-	removed  []view.Removal // since base, oldest first
+	base, target *view.Service // a nil base means that the full view is sent
+	epoch        view.Epoch    // the epoch announced to subscribers
+	kind         viewdiff.ChangeKind
+	removed      []view.Removal // since base, oldest first
 
 	msgOnce sync.Once
 	msg     grpc.PreparedMsg
-	err     error
+	msgErr  error
 
-	partOnce sync.Once
-	part     []byte // an encoded ViewChanges with one element
-	partErr  error
+	batchOnce  sync.Once
+	batchBytes []byte // an encoded ViewChanges with one element
+	batchErr   error
 }
 
 func (f *frame) proto() *pb.ViewChange {
-	change := viewdiff.NewChange(f.base, f.to, f.removed...)
+	change := viewdiff.NewChange(f.base, f.target, f.removed...)
 	change.Kind = f.kind
 	return wire.ChangeProto(change, f.epoch)
 }
 
-// encoded returns the change as a standalone message. stream can be any stream of this server.
-func (f *frame) encoded(stream pb.SubscriptionService_SubscribeServer) (*grpc.PreparedMsg, error) {
+// standaloneMessage returns the update as a message of its own. Any of the server's streams will do.
+func (f *frame) standaloneMessage(stream pb.SubscriptionService_SubscribeServer) (*grpc.PreparedMsg, error) {
 	f.msgOnce.Do(func() {
-		f.err = f.msg.Encode(stream, &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: f.proto()}})
+		f.msgErr = f.msg.Encode(stream, &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: f.proto()}})
 	})
-	return &f.msg, f.err
+	return &f.msg, f.msgErr
 }
 
-// encodedPart returns the change as protobuf bytes that can be concatenated into a batch.
-func (f *frame) encodedPart() ([]byte, error) {
-	f.partOnce.Do(func() {
-		f.part, f.partErr = proto.Marshal(&pb.ViewChanges{Changes: []*pb.ViewChange{f.proto()}})
+// encodeForBatch returns the update as protobuf bytes that can be concatenated into a batch.
+func (f *frame) encodeForBatch() ([]byte, error) {
+	f.batchOnce.Do(func() {
+		f.batchBytes, f.batchErr = proto.Marshal(&pb.ViewChanges{Changes: []*pb.ViewChange{f.proto()}})
 	})
-	return f.part, f.partErr
+	return f.batchBytes, f.batchErr
 }
 
 const (
@@ -66,13 +65,13 @@ const (
 	changesFieldNumber = 11 // SubscribeResponse.changes
 )
 
-// batchMessage combines frames without re-encoding them: concatenating protobuf messages merges their
-// repeated fields.
+// batchMessage combines updates into one message without re-encoding them. This works because
+// concatenating protobuf messages merges their repeated fields.
 func batchMessage(frames []*frame) (*pb.SubscribeResponse, error) {
 	size := 0
 	var parts [maxBatchChanges][]byte
 	for i, f := range frames {
-		part, err := f.encodedPart()
+		part, err := f.encodeForBatch()
 		if err != nil {
 			return nil, err
 		}

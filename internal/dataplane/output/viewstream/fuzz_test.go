@@ -66,7 +66,7 @@ func FuzzSubscriberMessages(f *testing.F) {
 	f.Add(script(f, hello, edit, tally))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := viewstream.New(viewstream.Config{Peer: nameInMetadata})
-		s.Views.Begin(first)
+		s.Views.BeginTerm(first)
 		s.Views.Publish(published(first, "a", 2, 1), viewdiff.Adds)
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()

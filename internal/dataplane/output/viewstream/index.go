@@ -11,19 +11,19 @@ import (
 
 // index holds the server's topics (one per service), its client streams and their subscriptions.
 type index struct {
-	// mu is held for reading while a stream takes changes or acknowledges them, so that streams do
-	// not wait for each other. They then write only their own state, or hold the topic's lock.
-	// The lock order is: view watch, index, topic, tracker.
+	// mu is only read-locked to dequeue updates and record acknowledgements, so streams run in
+	// parallel. Under the read lock, a stream may write its own state, and a topic that it has locked.
+	// The lock order is viewwatch.Watch, index, topic, acks.Tracker.
 	mu sync.RWMutex
 
-	// Sent to each stream in its welcome.
+	// Announced to each client when its stream opens.
 	epoch  view.Epoch
 	region string
 	params AdmissionParams
 
 	topics      map[string]*topic      // by service
-	subscribers map[string]*subscriber // the latest stream by key, open or not
-	closed      map[string][]string    // keys of closed streams, by identity
+	subscribers map[string]*subscriber // each client process's latest stream, open or closed
+	closed      map[string][]string    // client identity to its closed streams' keys in subscribers
 	prunedAt    time.Time              // when closed streams were last pruned
 	open        int                    // number of open streams
 	relaysOpen  int                    // number of open streams from relays
@@ -32,32 +32,31 @@ type index struct {
 func (ix *index) ensureTopicLocked(service string) *topic {
 	t := ix.topics[service]
 	if t == nil {
-		t = &topic{name: service, frames: map[frameKey]*frame{}, denied: map[*subscriber]struct{}{}}
+		t = &topic{name: service, updateCache: map[frameKey]*frame{}, denied: map[*subscriber]struct{}{}}
 		ix.topics[service] = t
 	}
 	return t
 }
 
-// dropLocked deletes service's topic t, and returns true, if it has no view and no subscribers.
-func (ix *index) dropLocked(service string, t *topic) (gone bool) {
-	if gone = t.newest == nil && t.subscriptions.count == 0; gone {
+// dropTopicIfUnusedLocked deletes a service's topic if it has no view and no subscribers.
+func (ix *index) dropTopicIfUnusedLocked(service string, t *topic) (dropped bool) {
+	if dropped = t.newest == nil && t.subscriptions.count == 0; dropped {
 		delete(ix.topics, service)
 	}
-	return gone
+	return dropped
 }
 
-// replaceLocked adds sub and discards closed streams of the same identity, so that a restarting
+// addSubscriberLocked adds sub and discards closed streams of the same identity, so that a restarting
 // process is listed once.
-func (ix *index) replaceLocked(sub *subscriber) {
+func (ix *index) addSubscriberLocked(sub *subscriber) {
 	for _, key := range ix.closed[sub.Identity()] {
-		ix.eraseLocked(key)
+		ix.removeSubscriberIfClosedLocked(key)
 	}
 	delete(ix.closed, sub.Identity())
-	ix.subscribers[sub.key()] = sub
+	ix.subscribers[sub.processKey()] = sub
 }
 
-// eraseLocked removes a subscriber unless it has reconnected.
-func (ix *index) eraseLocked(key string) {
+func (ix *index) removeSubscriberIfClosedLocked(key string) {
 	if sub := ix.subscribers[key]; sub != nil && !sub.open {
 		delete(ix.subscribers, key)
 	}
@@ -76,7 +75,7 @@ func (ix *index) pruneClosedStreamsLocked(now time.Time) {
 	ix.prunedAt = now
 	for key, sub := range ix.subscribers {
 		if !sub.open && now.Sub(sub.lastSeen) > closedRetention {
-			ix.eraseLocked(key)
+			ix.removeSubscriberIfClosedLocked(key)
 		}
 	}
 	for identity, keys := range ix.closed {
@@ -86,7 +85,7 @@ func (ix *index) pruneClosedStreamsLocked(now time.Time) {
 	}
 }
 
-// fullVersion expands n to a view.Version by adding the server's region and store ID.
-func (ix *index) fullVersion(n slo.Number) view.Version {
+// fullVersion turns an epoch and counter into a Version with the server's region and incarnation.
+func (ix *index) fullVersion(n slo.VersionKey) view.Version {
 	return view.Version{Region: ix.region, Incarnation: ix.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
 }

@@ -59,16 +59,16 @@ func outageFromProto(a *pb.OutageReport) *routing.OutageReport {
 	return &routing.OutageReport{Duration: durationFromMillis(a.GetDurationMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
 }
 
-// Published returns the version of a service's newest endpoint list, or zero if it has none.
-func (in *Inspector) Published(service string) view.Version {
-	if v, _ := in.Newest(service); v != nil {
+// PublishedVersion returns the version of a service's newest view, or zero if it has none.
+func (in *Inspector) PublishedVersion(service string) view.Version {
+	if v, _ := in.NewestView(service); v != nil {
 		return v.Version
 	}
 	return view.Version{}
 }
 
-// Newest returns a service's newest view and its age, or nil. The view must not be modified.
-func (in *Inspector) Newest(service string) (v *view.Service, age time.Duration) {
+// NewestView returns a service's newest view and its age, or nil. The view must not be modified.
+func (in *Inspector) NewestView(service string) (v *view.Service, age time.Duration) {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
 	if t := in.index.topics[service]; t != nil && t.newest != nil {
@@ -85,11 +85,11 @@ func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 	var out []routing.Subscription
 	for _, sub := range in.index.subscribers {
 		h := sub.subscriptions[service]
-		if h == nil || h.denied && in.deniedForLocked(sub, t, h) == 0 {
+		if h == nil || h.denied && in.deniedDurationLocked(sub, t, h) == 0 {
 			continue
 		}
 		out = append(out, routing.Subscription{
-			DeniedFor: in.deniedForLocked(sub, t, h),
+			DeniedFor: in.deniedDurationLocked(sub, t, h),
 			Role:      sub.Role, Name: sub.Name, Connected: sub.open, Version: h.progress.Applied(), NackReason: h.nackReason,
 			Current: t != nil && t.newest != nil && t.newest.Version == h.progress.Applied(),
 		})
@@ -100,9 +100,10 @@ func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 	return out
 }
 
-// deniedForLocked returns how long a subscriber with a cached view has been denied access to the
-// service, or zero. Disconnected subscribers are checked against the current caller policy.
-func (in *Inspector) deniedForLocked(sub *subscriber, t *topic, h *subscription) time.Duration {
+// deniedDurationLocked returns how long sub has been forbidden to call a service whose view it still
+// caches. It returns zero if sub is allowed or has no cached view.
+func (in *Inspector) deniedDurationLocked(sub *subscriber, t *topic, h *subscription) time.Duration {
+	// h.denied is not updated after a disconnect, so closed streams are checked again.
 	if !h.denied || h.progress.Applied().IsZero() || !sub.open && (t == nil || t.newest == nil || authz.Check(sub.caller(), t.newest.Name, t.newest.Callers) == nil) {
 		return 0
 	}

@@ -5,7 +5,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
-// caller returns the identity that caller policies are checked against.
+// caller returns the identity to check against a service's list of allowed callers.
 func (sub *subscriber) caller() authz.Caller { return authz.Caller{Role: sub.Role, Name: sub.Name} }
 
 // authorizeLocked reports whether service's list of allowed callers, if any, permits sub. A denied

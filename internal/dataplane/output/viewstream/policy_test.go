@@ -34,7 +34,7 @@ func (r *rawStream) rejection() *pb.ServiceRejection {
 func TestPolicy_DeniesOnlyRestrictedSubscription(t *testing.T) {
 	var rejected atomic.Int32
 	s, dial := serve(t, viewstream.Config{OnDenied: func(error) { rejected.Add(1) }})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(restrictedView("payments", 1, "service/web", "caller/batch"), viewdiff.Adds)
 	s.Views.Publish(published(first, "open", 2, 1), viewdiff.Adds)
 	other := subscribe(t, dial(), "caller/other", nil).welcome().add("payments", "open")
@@ -57,7 +57,7 @@ func TestPolicy_DeniesOnlyRestrictedSubscription(t *testing.T) {
 
 func TestPolicy_ChangeAppliesToOpenStreams(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "payments", 1, 1), viewdiff.Adds)
 	web := subscribe(t, dial(), "service/web", nil).welcome().add("payments")
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
@@ -89,7 +89,7 @@ func TestPolicy_ChangeAppliesToOpenStreams(t *testing.T) {
 
 func TestSubscribe_SessionsShareServiceIdentity(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	hello := func(session string) *pb.SubscribeHello {
 		return &pb.SubscribeHello{Name: "web", Session: session}
 	}
@@ -107,7 +107,7 @@ func TestSubscribe_SessionsShareServiceIdentity(t *testing.T) {
 
 // deniedRows describes each subscriber that the service's policy denies.
 func deniedRows(s *viewstream.Server, service string) (out []string) {
-	for _, r := range s.Inspector.Subscriptions(context.Background(), service, 0).Rows {
+	for _, r := range s.Inspector.Subscriptions(context.Background(), service, 0).Subscribers {
 		if summary, until := r.Describe(); r.DeniedFor > 0 {
 			out = append(out, r.Role+"/"+r.Name+" via "+r.Via+": "+summary+until)
 		}
@@ -118,7 +118,7 @@ func deniedRows(s *viewstream.Server, service string) (out []string) {
 func TestPolicy_DeniedCallerStaysListed(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	open := published(first, "payments", 1, 3)
 	s.Views.Publish(open, viewdiff.Adds)
 	batch := subscribe(t, dial(), "caller/batch", nil).welcome().add("payments")
@@ -126,7 +126,7 @@ func TestPolicy_DeniedCallerStaysListed(t *testing.T) {
 	batch.ack(open, "")
 	uncached := subscribe(t, dial(), "caller/bare", nil).welcome()
 	eventually(t, "the view is acknowledged", func() bool { return subscriberSummary(s, "payments") == "batch 1/1 current" })
-	clock.advance(routing.Grace) // move past the leader's initial grace period
+	clock.advance(routing.AckGracePeriod) // move past the leader's initial grace period
 	restricted := restrictedView("payments", 2, "service/web")
 	restricted.Endpoints = open.Endpoints
 	s.Views.Publish(restricted, viewdiff.Adds)
@@ -169,7 +169,7 @@ func TestPolicy_DeniedCallerStaysListed(t *testing.T) {
 
 func TestPolicy_RelayReportsDeniedSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(restrictedView("payments", 2, "service/web"), viewdiff.Adds)
 	relay := subscribe(t, dial(), "relay-1", nil).welcome().addCached(restrictedView("payments", 2, "service/web"))
 	relay.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Denied: 3}}}}})
@@ -184,7 +184,7 @@ func TestPolicy_RelayReportsDeniedSubscribers(t *testing.T) {
 		t.Errorf("denied rows = %q", got)
 	}
 	// The server's own tally includes them.
-	if own := s.Inspector.Tallies()[0]; own.GetDenied() != 3 || own.GetSubscribers() != 0 {
+	if own := s.Inspector.TakeTallies()[0]; own.GetDenied() != 3 || own.GetSubscribers() != 0 {
 		t.Errorf("tally = %v, want 3 denied and no subscribers", own)
 	}
 }

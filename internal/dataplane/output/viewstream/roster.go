@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// MaxRows limits the subscriptions returned by one query.
-	MaxRows = 1000
-	// rosterTimeout limits the wait for relays to respond.
+	// MaxQueryResults limits the subscriptions returned by one query.
+	MaxQueryResults = 1000
+	// rosterTimeout limits the wait for relays to return their subscriber lists.
 	rosterTimeout = 2 * time.Second
 )
 
 // rosterQuery collects rosters: each relay's list of subscribers to a service.
 type rosterQuery struct {
 	pending map[*subscriber]bool // relays that have not responded
-	rows    []routing.Subscription
-	omitted int           // subscriptions beyond the row limit
+	results []routing.Subscription
+	omitted int           // subscriptions left out because of the result limit
 	lost    []string      // relays that disconnected before responding
 	done    chan struct{} // closed when pending is empty
 }
@@ -30,8 +30,8 @@ type rosterQuery struct {
 // Subscriptions returns up to limit subscriptions to a service, including those of relays, with the
 // most outdated first.
 func (in *Inspector) Subscriptions(ctx context.Context, service string, limit int) routing.Subscriptions {
-	limit = min(cmp.Or(max(limit, 0), MaxRows), MaxRows)
-	out, a, number := in.queryRelays(service, limit)
+	limit = min(cmp.Or(max(limit, 0), MaxQueryResults), MaxQueryResults)
+	out, a, number := in.startQuery(service, limit)
 	if a != nil {
 		select {
 		case <-a.done:
@@ -39,7 +39,7 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 		case <-ctx.Done():
 		}
 		in.index.mu.Lock()
-		out.Rows, out.Omitted = append(out.Rows, a.rows...), out.Omitted+a.omitted
+		out.Subscribers, out.Omitted = append(out.Subscribers, a.results...), out.Omitted+a.omitted
 		out.UnreachableRelays = a.lost
 		for sub := range a.pending {
 			out.UnreachableRelays = append(out.UnreachableRelays, sub.Identity())
@@ -48,40 +48,40 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 		in.index.mu.Unlock()
 		slices.Sort(out.UnreachableRelays)
 	}
-	slices.SortFunc(out.Rows, compareByLag)
-	if over := len(out.Rows) - limit; over > 0 {
-		out.Rows, out.Omitted = out.Rows[:limit], out.Omitted+over
+	slices.SortFunc(out.Subscribers, compareByLag)
+	if over := len(out.Subscribers) - limit; over > 0 {
+		out.Subscribers, out.Omitted = out.Subscribers[:limit], out.Omitted+over
 	}
 	return out
 }
 
-// queryRelays returns up to limit local subscriptions to a service, and asks relays for theirs. It
-// also returns the pending query (nil if no relay has subscribers) and its ID.
-func (in *Inspector) queryRelays(service string, limit int) (out routing.Subscriptions, query *rosterQuery, queryID uint64) {
+// startQuery returns up to limit of this server's subscriptions to a service, and asks relays for
+// theirs. The replies arrive in query, which is nil if no relay has subscribers.
+func (in *Inspector) startQuery(service string, limit int) (local routing.Subscriptions, query *rosterQuery, queryID uint64) {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
-	out = in.subscriptionsLocked(service, limit)
+	local = in.localSubscriptionsLocked(service, limit)
 	t := in.index.topics[service]
 	if t == nil {
-		return out, nil, 0
+		return local, nil, 0
 	}
 	query = &rosterQuery{pending: map[*subscriber]bool{}, done: make(chan struct{})}
 	in.lastQueryID++
 	for h := range t.subscriptions.all() {
-		if sub := h.sub; sub.IsRelay() && h.progress.Relayed().Subscribers+int(h.deniedAtRelay) > 0 {
+		if sub := h.sub; sub.IsRelay() && h.progress.RelayedCounts().Subscribers+int(h.deniedAtRelay) > 0 {
 			query.pending[sub] = true
 			sub.rosterRequests = append(sub.rosterRequests, &pb.RosterRequest{RequestId: in.lastQueryID, Service: service, Limit: uint32(limit)})
 			sub.wakeSender()
 		}
 	}
 	if len(query.pending) == 0 {
-		return out, nil, 0
+		return local, nil, 0
 	}
 	in.queries[in.lastQueryID] = query
-	return out, query, in.lastQueryID
+	return local, query, in.lastQueryID
 }
 
-func (in *Inspector) subscriptionsLocked(service string, limit int) routing.Subscriptions {
+func (in *Inspector) localSubscriptionsLocked(service string, limit int) routing.Subscriptions {
 	at := in.clock()
 	out := routing.Subscriptions{Service: service}
 	t := in.index.topics[service]
@@ -89,38 +89,37 @@ func (in *Inspector) subscriptionsLocked(service string, limit int) routing.Subs
 		if t.newest != nil {
 			out.Published = t.newest.Version
 		}
-		all := in.acks.Tally(service)
+		all := in.acks.CountSubscribers(service)
 		out.Callers, out.Denied = all.Subscribers, t.deniedCountLocked(service)
 		for _, n := range all.NewestFirst() {
 			x := routing.VersionCount{Version: in.index.fullVersion(n), Subscribers: all.Versions[n]}
-			if t.newest != nil && n.Before(slo.NumberOf(t.newest.Version)) {
+			if t.newest != nil && n.Before(slo.VersionKeyOf(t.newest.Version)) {
 				x.Behind = in.acks.Lag(service, n)
 			}
 			out.Versions = append(out.Versions, x)
 		}
 	}
 	for _, sub := range in.index.subscribers {
-		if h := sub.subscriptions[service]; h != nil && !sub.IsRelay() && (!h.denied || in.deniedForLocked(sub, t, h) > 0) {
-			out.Rows = append(out.Rows, in.rowLocked(sub, t, h, at))
+		if h := sub.subscriptions[service]; h != nil && !sub.IsRelay() && (!h.denied || in.deniedDurationLocked(sub, t, h) > 0) {
+			out.Subscribers = append(out.Subscribers, in.subscriptionStatusLocked(sub, t, h, at))
 		}
 	}
-	slices.SortFunc(out.Rows, compareByLag)
-	if over := len(out.Rows) - limit; over > 0 {
-		out.Rows, out.Omitted = out.Rows[:limit], over
+	slices.SortFunc(out.Subscribers, compareByLag)
+	if over := len(out.Subscribers) - limit; over > 0 {
+		out.Subscribers, out.Omitted = out.Subscribers[:limit], over
 	}
 	return out
 }
 
-// rowLocked describes one subscription for status output, as of the given time.
-func (in *Inspector) rowLocked(sub *subscriber, t *topic, h *subscription, at time.Time) routing.Subscription {
+func (in *Inspector) subscriptionStatusLocked(sub *subscriber, t *topic, h *subscription, now time.Time) routing.Subscription {
 	out := routing.Subscription{
 		Role: sub.Role, Name: sub.Name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.progress.Applied(), NackReason: h.nackReason,
-		SinceLastSeen: at.Sub(sub.lastSeen), DeniedFor: in.deniedForLocked(sub, t, h), Outage: outageFromProto(sub.hello.GetOutage()),
-		Session: sub.Session, ExpectedWithin: in.acks.ExpectedWithin(h.topic.name, sub.Session),
+		SinceLastSeen: now.Sub(sub.lastSeen), DeniedFor: in.deniedDurationLocked(sub, t, h), Outage: outageFromProto(sub.hello.GetOutage()),
+		Session: sub.Session, ExpectedWithin: in.acks.ReconnectTimeLeft(h.topic.name, sub.Session),
 	}
 	if t != nil && t.newest != nil {
 		if out.Current = t.newest.Version == h.progress.Applied(); !out.Current {
-			out.Behind = in.acks.Lag(t.name, slo.NumberOf(h.progress.Applied()))
+			out.Behind = in.acks.Lag(t.name, slo.VersionKeyOf(h.progress.Applied()))
 		}
 	}
 	return out
@@ -133,12 +132,12 @@ func compareByLag(a, b routing.Subscription) int {
 
 // Roster returns a relay's response to a request for its subscriber list.
 func (in *Inspector) Roster(request *pb.RosterRequest) *pb.Roster {
-	limit := min(cmp.Or(int(request.GetLimit()), MaxRows), MaxRows)
+	limit := min(cmp.Or(int(request.GetLimit()), MaxQueryResults), MaxQueryResults)
 	in.index.mu.Lock()
-	all := in.subscriptionsLocked(request.GetService(), limit)
+	all := in.localSubscriptionsLocked(request.GetService(), limit)
 	in.index.mu.Unlock()
 	out := &pb.Roster{RequestId: request.GetRequestId(), Service: request.GetService(), Omitted: uint32(all.Omitted)}
-	for _, r := range all.Rows {
+	for _, r := range all.Subscribers {
 		out.Entries = append(out.Entries, &pb.RosterEntry{
 			Role: r.Role, Name: r.Name, Library: r.Library, Epoch: r.Version.Epoch, Counter: r.Version.Counter, Connected: r.Connected,
 			BehindMs: uint64(r.Behind.Milliseconds()), LastSeenAgeMs: uint64(r.SinceLastSeen.Milliseconds()), NackReason: r.NackReason,
@@ -149,27 +148,27 @@ func (in *Inspector) Roster(request *pb.RosterRequest) *pb.Roster {
 }
 
 // handleRosterLocked adds a relay's subscriber list to the query that requested it, if any.
-func (in *Inspector) handleRosterLocked(sub *subscriber, m *pb.Roster) {
+func (in *Inspector) handleRosterLocked(relay *subscriber, m *pb.Roster) {
 	a := in.queries[m.GetRequestId()]
-	if a == nil || !a.pending[sub] {
+	if a == nil || !a.pending[relay] {
 		return
 	}
 	t := in.index.topics[m.GetService()]
-	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MaxRows)] {
+	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MaxQueryResults)] {
 		row := routing.Subscription{
-			Role: e.GetRole(), Name: e.GetName(), Via: sub.Name, Library: e.GetLibrary(), Connected: e.GetConnected(),
+			Role: e.GetRole(), Name: e.GetName(), Via: relay.Name, Library: e.GetLibrary(), Connected: e.GetConnected(),
 			Behind: durationFromMillis(e.GetBehindMs()), SinceLastSeen: durationFromMillis(e.GetLastSeenAgeMs()), NackReason: e.GetNackReason(),
 			DeniedFor: durationFromMillis(e.GetDeniedMs()), Outage: outageFromProto(e.GetOutage()),
-			Session: e.GetSession(), ExpectedWithin: in.acks.ExpectedWithin(m.GetService(), e.GetSession()),
+			Session: e.GetSession(), ExpectedWithin: in.acks.ReconnectTimeLeft(m.GetService(), e.GetSession()),
 		}
 		if e.GetCounter() > 0 {
-			row.Version = in.index.fullVersion(slo.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
+			row.Version = in.index.fullVersion(slo.VersionKey{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
 		}
 		row.Current = t != nil && t.newest != nil && row.Version == t.newest.Version
-		a.rows = append(a.rows, row)
+		a.results = append(a.results, row)
 	}
 	a.omitted += int(min(m.GetOmitted(), 1<<24))
-	a.answeredLocked(sub)
+	a.stopWaitingLocked(relay)
 }
 
 func outageProto(a *routing.OutageReport) *pb.OutageReport {
@@ -183,22 +182,22 @@ func durationFromMillis(n uint64) time.Duration {
 	return time.Duration(min(n, 1<<40)) * time.Millisecond
 }
 
-// answeredLocked stops waiting for relay sub, and completes the query if it was the last.
-func (q *rosterQuery) answeredLocked(sub *subscriber) {
-	if !q.pending[sub] {
+// stopWaitingLocked removes relay from the pending set, and completes the query if none remain.
+func (q *rosterQuery) stopWaitingLocked(relay *subscriber) {
+	if !q.pending[relay] {
 		return
 	}
-	if delete(q.pending, sub); len(q.pending) == 0 {
+	if delete(q.pending, relay); len(q.pending) == 0 {
 		close(q.done)
 	}
 }
 
-// abandonQueriesLocked marks disconnected relay sub as lost in pending subscriber-list queries.
-func (in *Inspector) abandonQueriesLocked(sub *subscriber) {
+// markRelayLostLocked stops pending queries from waiting for a relay that has disconnected.
+func (in *Inspector) markRelayLostLocked(relay *subscriber) {
 	for _, a := range in.queries {
-		if a.pending[sub] {
-			a.lost = append(a.lost, sub.Identity())
-			a.answeredLocked(sub)
+		if a.pending[relay] {
+			a.lost = append(a.lost, relay.Identity())
+			a.stopWaitingLocked(relay)
 		}
 	}
 }

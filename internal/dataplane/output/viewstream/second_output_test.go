@@ -27,11 +27,11 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 			_, dial := serve(t, viewstream.Config{Views: views, Acks: tracker, Clock: clock.now})
 			pickers := func() routing.StaleCallers { return tracker.StaleCallers("a", []string{"i0002"}) }
 			with, without := published(first, "a", 1, 3), published(first, "a", 2, 2)
-			views.Begin(first)
+			views.BeginTerm(first)
 			views.Publish(with, viewdiff.Adds)
 
 			var progress acks.Subscription
-			tracker.Join(&progress, &acks.Subscriber{Role: "sink", Name: "lb", Session: 1, Delay: delay}, "a", with.Version)
+			tracker.Join(&progress, &acks.Subscriber{Role: "sink", Name: "lb", Session: 1, ExtraGrace: delay}, "a", with.Version)
 			written, finishWrites := context.WithCancel(t.Context())
 			defer finishWrites()
 			defer views.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
@@ -39,7 +39,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 				tracker.Ack(&progress, v.Version)
 			}}).Close()
 			web := subscribe(t, dial(), "service/web", nil).welcome().addCached(with)
-			eventually(t, "both are subscribed", func() bool { return tracker.Tally("a").Subscribers == 2 })
+			eventually(t, "both are subscribed", func() bool { return tracker.CountSubscribers("a").Subscribers == 2 })
 
 			views.Publish(without, viewdiff.Removes)
 			if p := pickers(); p.Callers != 2 {
@@ -48,8 +48,8 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 			web.change()
 			web.ack(without, "")
 			eventually(t, "the stream acknowledges", func() bool { return pickers().Callers == 1 })
-			clock.advance(routing.Grace)
-			if p := pickers(); !slices.Equal(p.Names, []string{"sink/lb"}) || p.Remaining != delay {
+			clock.advance(routing.AckGracePeriod)
+			if p := pickers(); !slices.Equal(p.Names, []string{"sink/lb"}) || p.RemainingWait != delay {
 				t.Fatalf("after the grace period: %+v, want the sink for %s", p, delay)
 			}
 

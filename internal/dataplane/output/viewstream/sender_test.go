@@ -28,7 +28,7 @@ func published(service string, counter uint64, endpoints int) *view.Service {
 
 // addTestSubscriber registers a subscriber that has no stream.
 func addTestSubscriber(s *Server, name string, holds ...*view.Service) *subscriber {
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
 	s.addSubscriber(sub, &pb.SubscribeHello{Name: name})
 	for _, v := range holds {
 		cached := &pb.Subscription{Service: v.Name, Cached: wire.SnapshotRefProto(v.Version, viewdiff.DigestOf(v).String())}
@@ -44,7 +44,7 @@ func addTestSubscriber(s *Server, name string, holds ...*view.Service) *subscrib
 
 func TestSender_SharesFramesBetweenSubscribers(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	one, two := published("a", 1, 3), published("a", 2, 4)
 	s.Views.Publish(one, viewdiff.Adds)
 	// x and y have version 1 cached, and z receives it. n and m have no view.
@@ -66,7 +66,7 @@ func TestSender_SharesFramesBetweenSubscribers(t *testing.T) {
 
 func TestSender_SendsUrgentChangesFirst(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	x := addTestSubscriber(s, "x", &view.Service{Name: "a"}, &view.Service{Name: "b"}, &view.Service{Name: "c"})
 	for s.take(x) != nil {
 	}
@@ -76,7 +76,7 @@ func TestSender_SendsUrgentChangesFirst(t *testing.T) {
 	s.Views.Publish(published("b", 4, 1), viewdiff.Withdraws)
 	var got []string
 	for f := s.take(x); f != nil; f = s.take(x) {
-		got = append(got, fmt.Sprint(f.to.Name, f.to.Version.Counter))
+		got = append(got, fmt.Sprint(f.target.Name, f.target.Version.Counter))
 	}
 	if fmt.Sprint(got) != "[c3 b4 a1]" {
 		t.Errorf("sent %v", got)
@@ -86,17 +86,17 @@ func TestSender_SendsUrgentChangesFirst(t *testing.T) {
 // takeAll returns the frames of the next message.
 func (s *Server) takeAll(sub *subscriber) []*frame {
 	var buf [maxBatchChanges]*frame
-	frames, _, _ := s.sender.next(sub, buf[:0])
+	frames, _, _ := s.sender.nextMessage(sub, buf[:0])
 	return frames
 }
 
 func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	all := []*view.Service{{Name: "a"}, {Name: "b"}, {Name: "c"}}
 	x, y := addTestSubscriber(s, "x", all...), addTestSubscriber(s, "y", all...)
-	s.sender.next(x, nil) // the welcome
-	s.sender.next(y, nil)
+	s.sender.nextMessage(x, nil) // the welcome
+	s.sender.nextMessage(y, nil)
 	s.Views.Publish(published("a", 1, 1), viewdiff.Adds)
 	s.Views.Publish(published("b", 2, 2), viewdiff.Adds)
 	s.Views.Publish(published("c", 3, 3), viewdiff.Withdraws)
@@ -108,14 +108,14 @@ func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 	}
 	parts := map[*frame]*byte{}
 	for _, f := range mine {
-		parts[f] = &f.part[0]
+		parts[f] = &f.batchBytes[0]
 	}
 	if _, err := batchMessage(others); err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range others {
-		if parts[f] != &f.part[0] {
-			t.Errorf("the change of %s was encoded more than once", f.to.Name)
+		if parts[f] != &f.batchBytes[0] {
+			t.Errorf("the change of %s was encoded more than once", f.target.Name)
 		}
 	}
 	b, err := proto.Marshal(m)
@@ -140,10 +140,10 @@ func TestBatch_OrdersByUrgencyAndEncodesOnce(t *testing.T) {
 
 func TestBatch_SizeIsBounded(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	for _, c := range []struct{ services, endpoints, together int }{{3, 10, 3}, {40, 10, maxBatchChanges}, {40, maxBatchEndpoints / 4, 4}, {40, 2 * maxBatchEndpoints, 1}} {
 		x := addTestSubscriber(s, "x")
-		s.sender.next(x, nil)
+		s.sender.nextMessage(x, nil)
 		for i := range c.services {
 			v := published(fmt.Sprint(c, i), 1, c.endpoints)
 			s.Views.Publish(v, viewdiff.Adds)
@@ -159,7 +159,7 @@ func TestBatch_SizeIsBounded(t *testing.T) {
 
 func TestSubscribe_RejectionStatesRelayLimit(t *testing.T) {
 	s := New(Config{})
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay}, subscriptions: map[string]*subscription{}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay}, subscriptions: map[string]*subscription{}}
 	for i := range maxRelayServices {
 		name := fmt.Sprint("s", i)
 		if rejection := s.checkSubscriptionLocked(sub, name); rejection != nil {
@@ -175,7 +175,7 @@ func TestSubscribe_RejectionStatesRelayLimit(t *testing.T) {
 
 func TestServer_ViewHistoryIsBounded(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	for n := range uint64(200) {
 		s.Views.Publish(published("small", n+1, 1), viewdiff.Adds)
 		if n < 5 {
@@ -196,7 +196,7 @@ func TestServer_ViewHistoryIsBounded(t *testing.T) {
 
 func TestServer_DisconnectsOnQueueOverflow(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	x := addTestSubscriber(s, "x")
 	var err error
 	for n := 0; err == nil && n < 2*maxQueued; n++ {
@@ -209,10 +209,10 @@ func TestServer_DisconnectsOnQueueOverflow(t *testing.T) {
 
 func TestServer_TracksOneSubscriberPerSession(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	enter := func(role, session string) (sub *subscriber, ended *bool) {
 		ended = new(bool)
-		sub = &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() { *ended = true }}
+		sub = &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() { *ended = true }}
 		s.addSubscriber(sub, &pb.SubscribeHello{Name: "web", Session: session})
 		return sub, ended
 	}
@@ -240,7 +240,7 @@ func TestServer_TracksOneSubscriberPerSession(t *testing.T) {
 
 func TestHeartbeat_IntervalGrowsWithSubscribers(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	for _, c := range []struct {
 		open int
 		next time.Duration
@@ -254,7 +254,7 @@ func TestHeartbeat_IntervalGrowsWithSubscribers(t *testing.T) {
 
 func TestPublish_WakesConnectedSubscribersInOrder(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	var all []*subscriber
 	for i := range 6 {
@@ -270,22 +270,22 @@ func TestPublish_WakesConnectedSubscribersInOrder(t *testing.T) {
 	s.take(all[6])
 	two := published("a", 2, 4)
 	want := []*subscriber{all[1], all[2], all[4], all[6]}
-	if got := s.publish(two, viewdiff.DigestOf(two), viewdiff.Adds); !slices.Equal(got, want) {
+	if got := s.queueView(two, viewdiff.DigestOf(two), viewdiff.Adds); !slices.Equal(got, want) {
 		t.Errorf("woke %d subscribers, want 4 in subscription order", len(got))
 	}
 	three := published("a", 3, 5)
-	if got := s.publish(three, viewdiff.DigestOf(three), viewdiff.Adds); len(got) != 0 {
+	if got := s.queueView(three, viewdiff.DigestOf(three), viewdiff.Adds); len(got) != 0 {
 		t.Errorf("woke %d subscribers that already had a pending change", len(got))
 	}
 }
 
 func TestServer_SendAndAckNeedOnlyReadLock(t *testing.T) {
 	s := New(Config{})
-	s.Views.Begin(epoch)
+	s.Views.BeginTerm(epoch)
 	s.Views.Publish(published("a", 1, 3), viewdiff.Adds)
 	x := addTestSubscriber(s, "x", &view.Service{Name: "a"})
-	s.sender.next(x, nil) // the welcome
-	s.index.mu.RLock()    // simulates a slow concurrent reader
+	s.sender.nextMessage(x, nil) // the welcome
+	s.index.mu.RLock()           // simulates a slow concurrent reader
 	defer s.index.mu.RUnlock()
 	done := make(chan error)
 	go func() {
@@ -307,5 +307,5 @@ func TestServer_SendAndAckNeedOnlyReadLock(t *testing.T) {
 func (s *Server) take(sub *subscriber) *frame {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	return s.sender.takeLocked(sub)
+	return s.sender.takeUpdateLocked(sub)
 }

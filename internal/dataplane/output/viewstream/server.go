@@ -1,6 +1,6 @@
-// Package viewstream streams views (services' versioned endpoint lists) to subscribers as deltas, and
-// records their acknowledgements. Every stream has its own sender, which skips to the newest view, so
-// a stalled subscriber does not delay others.
+// Package viewstream streams views to subscribers as deltas, and records their acknowledgements. Each
+// stream has its own sending goroutine, so a stalled subscriber does not delay others. A subscriber
+// that falls behind skips to the newest view.
 package viewstream
 
 import (
@@ -26,13 +26,13 @@ import (
 
 // Config configures a Server. Its functions must be safe for concurrent use.
 type Config struct {
-	// Views supplies the endpoint lists to stream, and Acks must be a tracker that observes Views. If
-	// both are nil, the server creates its own.
+	// Views supplies the views to stream. Acks tracks their acknowledgements, and must observe Views.
+	// If both are nil, the server creates its own.
 	Views *viewwatch.Watch
 	Acks  *acks.Tracker
-	// Peer returns the identity in a stream's client certificate, which the hello message must match.
+	// Peer returns the identity in a stream's client certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// OnDenied, if set, is called for each subscription that a caller policy denies.
+	// OnDenied, if set, is called when a subscriber is not among a service's allowed callers.
 	OnDenied func(err error)
 	// Leader, if set, returns the leader's address for redirects, or "" if it is unknown.
 	Leader func() string
@@ -41,17 +41,17 @@ type Config struct {
 	// Relay is set on relays, which receive their connection rate limits from the leader and may serve
 	// views published by earlier leaders.
 	Relay bool
-	// Age returns the time since a relay's last contact with the control plane. It is nil on the
-	// leader.
-	Age func() time.Duration
+	// DisconnectedFor returns how long a relay has been cut off from the control plane. It is nil on
+	// the leader.
+	DisconnectedFor func() time.Duration
 	// Reserve, if set, is called for each subscription, and returns an error if there is no capacity
 	// for the service. It must not call the Server.
 	Reserve func(service string) error
 	// Release, if set, is called when a reserved service with no view loses its last subscriber. It
 	// must not call the Server.
 	Release func(service string)
-	// Floor is the region's lowest connection rate limit. Relays receive it from the leader.
-	Floor admission.Floor
+	// MinRateLimit is the lowest value of the region's connection rate limit. Relays do not set it.
+	MinRateLimit admission.MinLimit
 	// Unlimited disables admission rate limiting.
 	Unlimited bool
 	// HeartbeatInterval defaults to 1s. It is lengthened when there are many subscribers.
@@ -66,8 +66,8 @@ const (
 	maxRelayServices = 20_000
 )
 
-// Server streams services' endpoint lists (views) to subscribers over gRPC, and manages their streams
-// and subscriptions. It accepts subscribers only between Views.Begin and Views.End.
+// Server streams views to subscribers over gRPC. It accepts subscribers only between calls to
+// Views.BeginTerm and Views.EndTerm.
 type Server struct {
 	pb.UnimplementedSubscriptionServiceServer
 
@@ -108,16 +108,16 @@ func New(cfg Config) *Server {
 	ix := &index{topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, closed: map[string][]string{}}
 	s := &Server{
 		cfg: cfg, index: ix, Views: cfg.Views, Acks: cfg.Acks,
-		Admission: &Admission{index: ix, acks: cfg.Acks, atRelay: cfg.Relay, floor: cfg.Floor, relays: map[string]*subscriber{}},
+		Admission: &Admission{index: ix, acks: cfg.Acks, isRelay: cfg.Relay, minRateLimit: cfg.MinRateLimit, relays: map[string]*subscriber{}},
 		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, queries: map[uint64]*rosterQuery{}},
-		sender:    &sender{index: ix, acks: cfg.Acks, heartbeat: cfg.HeartbeatInterval, viewAge: cfg.Age},
+		sender:    &sender{index: ix, acks: cfg.Acks, heartbeatInterval: cfg.HeartbeatInterval, viewAge: cfg.DisconnectedFor},
 	}
 	if !cfg.Unlimited {
-		s.Admission.gate.limiter = admission.New(cfg.Floor.Limit(0))
+		s.Admission.rateLimit.limiter = admission.New(cfg.MinRateLimit.RegionLimit(0))
 	}
-	cfg.Acks.AddOutput(s.sender.load)
+	cfg.Acks.AddLoadSampler(s.sender.sampleLoad)
 	// The server coalesces changes per stream and never waits for one, so it needs no queue.
-	cfg.Views.Attach(viewwatch.Consumer{Begin: s.begin, Publish: s.broadcast, Forget: s.forget, End: s.end})
+	cfg.Views.Attach(viewwatch.Consumer{Begin: s.startServing, Publish: s.broadcast, Forget: s.forgetService, End: s.stopServing})
 	return s
 }
 
@@ -141,14 +141,14 @@ func (s *Server) SetRegion(region string) {
 	s.index.region = region
 }
 
-// begin starts accepting subscribers under leader epoch e, and announces e on the open streams.
-func (s *Server) begin(e view.Epoch) {
+// startServing starts accepting subscribers, and announces epoch on the streams already open.
+func (s *Server) startServing(epoch view.Epoch) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	for _, t := range s.index.topics {
-		clear(t.frames)
+		clear(t.updateCache)
 	}
-	s.serving, s.index.epoch = true, e
+	s.serving, s.index.epoch = true, epoch
 	for _, sub := range s.index.subscribers {
 		sub.wakeSender()
 	}
@@ -156,19 +156,19 @@ func (s *Server) begin(e view.Epoch) {
 
 // broadcast queues v for its subscribers and wakes their streams.
 func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
-	for _, sub := range s.publish(v, viewdiff.DigestOf(v), kind) { // wake senders after unlocking, because they need the lock
+	for _, sub := range s.queueView(v, viewdiff.DigestOf(v), kind) { // wake senders after unlocking, because they need the lock
 		sub.wakeSender()
 	}
 }
 
-// publish queues v for its subscribers, and returns those whose sending goroutines must be woken.
-func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
+// queueView queues v for its subscribers, and returns those whose sending goroutines must be woken.
+func (s *Server) queueView(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	t := s.index.ensureTopicLocked(v.Name)
 	policyChanged := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
 	now := s.Acks.Now()
-	t.publish(v, digest, kind, now)
+	t.setNewestView(v, digest, kind, now)
 	if policyChanged {
 		s.reauthorizeLocked(t)
 	}
@@ -181,21 +181,21 @@ func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.
 	return toWake
 }
 
-// forget drops a service's views, and with them its caller policy. Subscribers keep their copies.
-func (s *Server) forget(service string) {
+// forgetService discards the server's views of a service. Subscribers keep their own copies.
+func (s *Server) forgetService(service string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	t := s.index.ensureTopicLocked(service)
 	t.newest, t.recent = nil, nil
-	clear(t.frames)
-	for sub := range t.denied {
+	clear(t.updateCache)
+	for sub := range t.denied { // the list of allowed callers was part of the view
 		s.allowLocked(sub, t, sub.subscriptions[service])
 	}
-	s.index.dropLocked(service, t)
+	s.index.dropTopicIfUnusedLocked(service, t)
 }
 
-// end runs when this server stops publishing. It redirects all streams and discards all state.
-func (s *Server) end() {
+// stopServing redirects all streams to the leader, and discards all views and subscriptions.
+func (s *Server) stopServing() {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
@@ -239,7 +239,7 @@ func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRej
 	case !s.serving:
 		return &pb.StreamRejection{Reason: "this replica is not the leader, or is still starting", Leader: leader}
 	case s.draining != nil:
-		return &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: s.draining.others}
+		return &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: s.draining.alternateAddrs}
 	case s.cfg.Relay || isPriorityRole(sub.Role) || sub.hello.GetRelaysFailed() || len(s.index.params.Relays) == 0:
 		return nil
 	}
@@ -247,14 +247,14 @@ func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRej
 }
 
 // drainState holds the addresses that a draining server redirects to.
-type drainState struct{ others []string }
+type drainState struct{ alternateAddrs []string }
 
-// Drain redirects all streams to the servers at the addresses in others, in random order over period.
-// New streams are redirected immediately. If ctx is done early, the remaining streams close at once,
-// and each client is told to wait for its turn before reconnecting.
-func (s *Server) Drain(ctx context.Context, period time.Duration, others []string) {
+// Drain redirects the open streams to alternateAddrs, in random order over period. New streams are
+// redirected immediately. If ctx is done early, the remaining streams close at once, with staggered
+// retry delays.
+func (s *Server) Drain(ctx context.Context, period time.Duration, alternateAddrs []string) {
 	s.index.mu.Lock()
-	s.draining = &drainState{others: others}
+	s.draining = &drainState{alternateAddrs: alternateAddrs}
 	var all []*subscriber
 	for _, sub := range s.index.subscribers {
 		if sub.open {
@@ -267,7 +267,7 @@ func (s *Server) Drain(ctx context.Context, period time.Duration, others []strin
 	for i, sub := range all {
 		due := start + period*time.Duration(i)/time.Duration(len(all))
 		retry.Sleep(ctx, due-s.Acks.Now())
-		r := &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: others}
+		r := &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: alternateAddrs}
 		if wait := due - s.Acks.Now(); wait > 0 {
 			r.Retry = durationpb.New(wait)
 		}
@@ -295,8 +295,8 @@ func (s *Server) SubscribedServices() []string {
 	return out
 }
 
-// Connected returns the number of directly connected subscribers, excluding relays.
-func (s *Server) Connected() int {
+// SubscriberCount returns the number of directly connected subscribers, excluding relays.
+func (s *Server) SubscriberCount() int {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	return s.index.open - s.index.relaysOpen

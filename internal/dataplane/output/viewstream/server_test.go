@@ -17,7 +17,7 @@ import (
 
 func TestSubscribe_SendsOnlySubscribedServices(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a", "b")
 	if c := r.change(); c.Service != "a" || !c.Full() || len(c.Put) != 3 {
@@ -42,7 +42,7 @@ func TestSubscribe_SendsOnlySubscribedServices(t *testing.T) {
 
 func TestSubscribe_StaleClientGetsOneChange(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	one, two, three := published(second, "a", 1, 9), published(second, "a", 2, 5), published(second, "a", 3, 10)
 	for _, v := range []*view.Service{one, two, three} {
 		s.Views.Publish(v, viewdiff.Adds)
@@ -75,7 +75,7 @@ func TestSubscribe_StaleClientGetsOneChange(t *testing.T) {
 func TestSubscribe_LeaderChangeSendsOnlyNewVersion(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
 	cached := published(first, "payments", 812, 300)
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	s.Views.Publish(published(second, "payments", 4, 300), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().addCached(cached)
 	m := r.next()
@@ -90,7 +90,7 @@ func TestSubscribe_LeaderChangeSendsOnlyNewVersion(t *testing.T) {
 
 func TestSubscribe_CurrentClientGetsNothing(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	a := published(first, "a", 1, 3)
 	s.Views.Publish(a, viewdiff.Adds)
 	s.Views.Publish(published(first, "b", 2, 1), viewdiff.Adds)
@@ -105,7 +105,7 @@ func TestSubscribe_CurrentClientGetsNothing(t *testing.T) {
 
 func TestSubscribe_ResubscribingSendsFullView(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
@@ -116,7 +116,7 @@ func TestSubscribe_ResubscribingSendsFullView(t *testing.T) {
 
 func TestSubscribe_ReleasesUnusedTopics(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome()
 	for round := range 10 {
@@ -128,14 +128,14 @@ func TestSubscribe_ReleasesUnusedTopics(t *testing.T) {
 		r.edit(&pb.SubscriptionEdit{Drop: names})
 	}
 	r.add("a").change()
-	if known := s.Inspector.Tallies(); len(known) != 1 {
+	if known := s.Inspector.TakeTallies(); len(known) != 1 {
 		t.Errorf("%d topics, want 1", len(known))
 	}
 }
 
 func TestSubscribe_RejectsServicesOverLimit(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	names := []string{""}
 	for i := range 10_000 {
 		names = append(names, fmt.Sprintf("s%05d", i))
@@ -163,7 +163,7 @@ func TestSubscribe_RejectsServicesOverLimit(t *testing.T) {
 
 func TestSubscribe_StalledClientDoesNotDelayOthers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	stalled := subscribe(t, dial(), "stalled", nil).welcome().add("a")
 	stalled.change()
@@ -193,7 +193,7 @@ func TestSubscribe_StalledClientDoesNotDelayOthers(t *testing.T) {
 
 func TestInspector_ShowsAcknowledgedVersions(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	one := published(second, "a", 1, 3)
 	s.Views.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().addCached(published(first, "a", 9, 3))
@@ -227,16 +227,16 @@ func TestSubscribe_StandbyRedirectsToLeader(t *testing.T) {
 	if rejection, err := subscribe(t, dial(), "g", nil).awaitClose(); rejection.GetLeader() != "10.0.0.2:7700" || status.Code(err) != codes.Aborted {
 		t.Errorf("before Begin: %v, %v", rejection, err)
 	}
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().add("a")
 	r.change()
-	s.Views.End()
+	s.Views.EndTerm()
 	if rejection, err := r.awaitClose(); rejection.GetLeader() != "10.0.0.2:7700" || status.Code(err) != codes.Aborted {
 		t.Errorf("after End: %v, %v", rejection, err)
 	}
 	s.Views.Publish(published(first, "a", 2, 1), viewdiff.Adds)
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	s.Views.Publish(published(first, "a", 3, 1), viewdiff.Adds)
 	s.Views.Publish(published(second, "b", 1, 1), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a", "b").change(); c.Service != "b" || c.Epoch != second {
@@ -246,7 +246,7 @@ func TestSubscribe_StandbyRedirectsToLeader(t *testing.T) {
 
 func TestSubscribe_EnforcesIdentityAndSingleStream(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	if _, err := subscribe(t, dial(), "g", &pb.SubscribeHello{Name: "h"}).awaitClose(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("under another name: %v", err)
 	}
@@ -268,7 +268,7 @@ func TestSubscribe_EnforcesIdentityAndSingleStream(t *testing.T) {
 
 func TestPublish_IgnoresOlderView(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	s.Views.Publish(published(first, "a", 5, 1), viewdiff.Adds)
 	s.Views.Publish(published(first, "a", 4, 2), viewdiff.Adds)
 	if c := subscribe(t, dial(), "g", nil).welcome().add("a").change(); c.To.Counter != 5 {

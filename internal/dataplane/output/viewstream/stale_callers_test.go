@@ -18,7 +18,7 @@ func staleCallers(s *viewstream.Server) string {
 func TestStaleCallers_CountUntilAckOrGracePeriod(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
@@ -29,12 +29,12 @@ func TestStaleCallers_CountUntilAckOrGracePeriod(t *testing.T) {
 		t.Errorf("before: %s", got)
 	}
 	s.Views.Publish(two, viewdiff.Removes)
-	if p := s.Acks.StaleCallers("a", []string{"i0002"}); p.Callers != 2 || p.Remaining != routing.Grace {
+	if p := s.Acks.StaleCallers("a", []string{"i0002"}); p.Callers != 2 || p.RemainingWait != routing.AckGracePeriod {
 		t.Errorf("published: %+v", p)
 	}
 	web.ack(two, "")
 	eventually(t, "one acknowledges", func() bool { return staleCallers(s) == "1 caller (caller/job)" })
-	clock.advance(routing.Grace - time.Millisecond)
+	clock.advance(routing.AckGracePeriod - time.Millisecond)
 	if got := staleCallers(s); got != "1 caller (caller/job)" {
 		t.Errorf("just before the grace period expires: %s", got)
 	}
@@ -54,15 +54,15 @@ func TestStaleCallers_CountUntilAckOrGracePeriod(t *testing.T) {
 func TestStaleCallers_IncludeDisconnectedClients(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
-	clock.advance(routing.Grace) // move past the leader's initial grace period
+	clock.advance(routing.AckGracePeriod) // move past the leader's initial grace period
 	c := dial()
 	web := subscribe(t, c, "service/web", nil).welcome().addCached(one)
 	eventually(t, "the client is subscribed", func() bool { return subscriberSummary(s, "a") == "web 1/1 current" })
 	web.crash()
-	eventually(t, "the client is disconnected", func() bool { return s.Connected() == 0 })
+	eventually(t, "the client is disconnected", func() bool { return s.SubscriberCount() == 0 })
 	clock.advance(10 * time.Second)
 	s.Views.Publish(two, viewdiff.Removes)
 	if got := staleCallers(s); got != "1 caller (1 of service/web, disconnected)" {
@@ -77,10 +77,10 @@ func TestStaleCallers_IncludeDisconnectedClients(t *testing.T) {
 func TestStaleCallers_IncludeRelayAndItsSubscribers(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
-	clock.advance(routing.Grace) // move past the leader's initial grace period
+	clock.advance(routing.AckGracePeriod) // move past the leader's initial grace period
 	r := subscribe(t, dial(), "relay-1", nil).welcome().addCached(one)
 	sendTally := func(at ...uint32) { // at[i] subscribers have version i+1
 		x := &pb.ServiceTally{Service: "a", Subscribers: 40}
@@ -107,7 +107,7 @@ func TestStaleCallers_IncludeRelayAndItsSubscribers(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the relay is disconnected", func() bool { return staleCallers(s) == "40 callers (40 at relay/relay-1, disconnected)" })
-	clock.advance(routing.Grace + time.Millisecond)
+	clock.advance(routing.AckGracePeriod + time.Millisecond)
 	if got := staleCallers(s); got != "no callers" {
 		t.Errorf("after the grace period: %s", got)
 	}
@@ -117,7 +117,7 @@ func TestStaleCallers_IncludePreviousLeadersSubscribers(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
 	s.Admission.Restore(2, map[string]int{"a": 2})
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	current := published(second, "a", 1, 2)
 	s.Views.Publish(current, viewdiff.Adds)
 	subscribe(t, dial(), "caller/new", nil).welcome().add("a").ack(current, "")
@@ -127,7 +127,7 @@ func TestStaleCallers_IncludePreviousLeadersSubscribers(t *testing.T) {
 	if p.Callers != 1 {
 		t.Errorf("waiting for %s, want the one subscriber that has not returned", p.Text())
 	}
-	clock.advance(p.Remaining)
+	clock.advance(p.RemainingWait)
 	if got := staleCallers(s); got != "no callers" {
 		t.Errorf("after the grace period: %s", got)
 	}

@@ -25,45 +25,46 @@ import (
 const (
 	// helloTimeout limits the wait for a stream's first message.
 	helloTimeout = 15 * time.Second
-	// stuckTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
+	// senderExitTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
 	// handler then returns, which unblocks a stalled Send.
-	stuckTimeout = 200 * time.Millisecond
+	senderExitTimeout = 200 * time.Millisecond
 	// maxQueued limits a stream's unsent views and rejections. A subscriber that exceeds it is
 	// disconnected.
 	maxQueued = 20_000
 )
 
-// subscriber is the server's side of one client's stream, shared by the gRPC handler, a reader and a
-// sender goroutine. Once the sender starts, only it may send. index.mu guards mutable state.
+// subscriber is the server's side of one client's stream. It is shared by the gRPC handler, a reading
+// goroutine and a sending goroutine. Once the sending goroutine starts, only it may send. The
+// server's index.mu guards the mutable fields.
 type subscriber struct {
 	acks.Subscriber
-	s      *Server
+	server *Server
 	stream pb.SubscriptionService_SubscribeServer
 	ctx    context.Context // canceled when the stream closes or is aborted
 	cancel context.CancelFunc
 	wake   chan struct{} // wakes the sender
 
-	hello         *pb.SubscribeHello
-	epoch         view.Epoch // from the last welcome message
-	open          bool       // admitted and not yet disconnected
-	left          bool       // the stream's handler has returned
-	lastSeen      time.Time
-	subscriptions map[string]*subscription // keyed by service
-	urgent        []*subscription          // urgent and deferred are the send queues
-	deferred      []*subscription
-	rejected      []*pb.ServiceRejection
+	hello           *pb.SubscribeHello
+	epoch           view.Epoch // last announced to the client
+	open            bool       // admitted and not yet disconnected
+	handlerReturned bool
+	lastSeen        time.Time
+	subscriptions   map[string]*subscription // keyed by service
+	urgentQueue     []*subscription          // sent before deferredQueue
+	deferredQueue   []*subscription
+	rejected        []*pb.ServiceRejection
 
-	welcomed         bool                // a welcome message was sent
-	paramsChanged    bool                // admission parameters must be resent
-	claimsEmptyCache bool                // from hello; cleared when the first view is sent
-	state            *pb.RelayState      // relays only; nil until reported
-	rosterRequests   []*pb.RosterRequest // relays only
+	welcomed         bool                // the handshake reply was sent
+	paramsChanged    bool                // the relay list and rate limits must be resent
+	claimsEmptyCache bool                // reported on connecting; cleared when a view is sent
+	relayState       *pb.RelayState      // nil until a relay reports it
+	rosterRequests   []*pb.RosterRequest // unsent requests for a relay's subscriber list
 	queuedAt         time.Duration       // when work was queued for an idle sender, or 0
-	sending          atomic.Int64        // start of the current send as a time.Duration, or 0
+	sendStartedAt    atomic.Int64        // start of the current send as a time.Duration, or 0
 
-	closing atomic.Bool // it half-closed the stream and will not reconnect
+	closing atomic.Bool // the client half-closed the stream and will not reconnect
 
-	once      sync.Once
+	abortOnce sync.Once
 	rejection *pb.StreamRejection // set by abort before cancel
 }
 
@@ -72,20 +73,20 @@ type subscription struct {
 	sub   *subscriber
 	topic *topic
 
-	listed     bool // linked into topic.subscriptions
-	prev, next *subscription
-	dropped    bool // unsubscribed
+	listed       bool // linked into topic.subscriptions
+	prev, next   *subscription
+	unsubscribed bool
 
-	deniedAtRelay int32 // for a relay: its subscribers that the caller policy denies
+	deniedAtRelay int32 // a relay's clients that may not call the service
 
 	version view.Version // last sent, or else reported by the subscriber
 	digest  viewdiff.Digest
 	sent    *view.Service // nil until a view is sent
-	queued  bool          // in either send queue
+	queued  bool          // waiting in one of the subscriber's send queues
 	urgent  bool          // in the urgent queue
 
-	denied   bool          // by the caller policy; no views are sent or awaited
-	deniedAt time.Duration // the subscriber may still use its cached view
+	denied   bool          // the subscriber may not call the service, so gets no views
+	deniedAt time.Duration // monotonic time at which access was denied
 
 	progress   acks.Subscription
 	nackReason string
@@ -100,12 +101,12 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	if err := stream.SendHeader(nil); err != nil { // shows the client that the server is reachable
 		return err
 	}
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}}
+	sub := &subscriber{server: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}}
 	sub.ctx, sub.cancel = context.WithCancel(stream.Context())
 	defer sub.cancel()
 	defer s.disconnect(sub)
 	greeted, read := make(chan struct{}), make(chan error, 1)
-	go func() { read <- sub.read(greeted) }()
+	go func() { read <- sub.receiveLoop(greeted) }()
 	select {
 	case <-greeted:
 	case err := <-read:
@@ -116,13 +117,13 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	return sub.serve(read)
 }
 
-// serve runs the sender until the stream closes. read delivers the reading goroutine's result.
-func (sub *subscriber) serve(read <-chan error) error {
+// serve runs the sending goroutine until the stream closes. readErr delivers the reader's result.
+func (sub *subscriber) serve(readErr <-chan error) error {
 	sent := make(chan error, 1)
-	go func() { sent <- sub.send() }()
+	go func() { sent <- sub.sendLoop() }()
 	var err error
 	select {
-	case err = <-read:
+	case err = <-readErr:
 	case err = <-sent:
 		return sub.finalStatus(err)
 	case <-sub.ctx.Done():
@@ -130,13 +131,13 @@ func (sub *subscriber) serve(read <-chan error) error {
 	sub.cancel()
 	select {
 	case <-sent:
-	case <-time.After(stuckTimeout):
+	case <-time.After(senderExitTimeout):
 	}
 	return sub.finalStatus(err)
 }
 
-// read handles requests until the stream closes. It closes greeted after processing hello.
-func (sub *subscriber) read(greeted chan<- struct{}) error {
+// receiveLoop handles requests until the stream closes. It closes helloDone after the first one.
+func (sub *subscriber) receiveLoop(helloDone chan<- struct{}) error {
 	first, err := sub.stream.Recv()
 	if err != nil {
 		return err
@@ -144,24 +145,24 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 	hello := first.GetHello()
 	switch {
 	case hello == nil:
-		return status.Error(codes.InvalidArgument, "the first message must be hello")
+		return status.Error(codes.InvalidArgument, "protocol error: the first message must be hello")
 	case hello.GetName() != sub.Name:
 		return status.Errorf(codes.PermissionDenied, "the certificate is for %q, but the hello message names %q", sub.Name, hello.GetName())
 	}
-	if !sub.s.redirect(sub, hello) {
-		if err := sub.s.Admission.admit(sub.Role, hello); err != nil {
+	if !sub.server.redirect(sub, hello) {
+		if err := sub.server.Admission.admit(sub.Role, hello); err != nil {
 			return err
 		}
-		sub.s.addSubscriber(sub, hello)
+		sub.server.addSubscriber(sub, hello)
 	}
-	close(greeted)
+	close(helloDone)
 	for {
 		m, err := sub.stream.Recv()
 		if err != nil {
 			sub.closing.Store(errors.Is(err, io.EOF))
 			return err
 		}
-		if err := sub.s.handleRequest(sub, m); err != nil {
+		if err := sub.server.handleRequest(sub, m); err != nil {
 			return err
 		}
 	}
@@ -169,7 +170,7 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 
 // finalStatus returns the gRPC status with which the stream closes.
 func (sub *subscriber) finalStatus(err error) error {
-	sub.once.Do(func() {}) // prevents later writes to rejection
+	sub.abortOnce.Do(func() {}) // prevents later writes to rejection
 	switch {
 	case sub.rejection != nil:
 		return status.Error(codes.Aborted, sub.rejection.GetReason())
@@ -181,10 +182,10 @@ func (sub *subscriber) finalStatus(err error) error {
 	return status.Error(codes.Canceled, "stream closed")
 }
 
-// abort cancels the stream without waiting. The client is sent r unless sending is stalled.
-func (sub *subscriber) abort(r *pb.StreamRejection) {
-	sub.once.Do(func() {
-		sub.rejection = r
+// abort cancels the stream without waiting. The rejection is sent unless the stream is stalled.
+func (sub *subscriber) abort(rejection *pb.StreamRejection) {
+	sub.abortOnce.Do(func() {
+		sub.rejection = rejection
 		sub.cancel()
 	})
 }
@@ -197,19 +198,19 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	defer s.index.mu.Unlock()
 	now := s.cfg.Clock()
 	sub.hello, sub.lastSeen, sub.epoch = hello, now, s.index.epoch
-	if sub.left { // the handler has already returned
+	if sub.handlerReturned { // the handler has already returned
 		return
 	}
 	if r := s.redirectionLocked(sub, leader); r != nil {
 		sub.abort(r)
 		return
 	}
-	if old := s.index.subscribers[sub.key()]; old != nil {
+	if old := s.index.subscribers[sub.processKey()]; old != nil {
 		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same subscriber"})
 	}
 	s.index.pruneClosedStreamsLocked(now)
-	s.index.replaceLocked(sub)
-	sub.Session = sessionID(sub.key())
+	s.index.addSubscriberLocked(sub)
+	sub.Session = sessionID(sub.processKey())
 	sub.open, sub.claimsEmptyCache = true, hello.GetCacheEmpty()
 	s.index.open++
 	if sub.IsRelay() {
@@ -219,9 +220,9 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	s.cfg.Log.Info("client subscribed to endpoint updates", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
 }
 
-// key identifies the subscriber's process. Gateways and relays have unique names, while other
-// identities can be shared by many processes.
-func (sub *subscriber) key() string {
+// processKey identifies the client's process. It includes the session ID, except for gateways and
+// relays, whose names are already unique.
+func (sub *subscriber) processKey() string {
 	switch sub.Role {
 	case acks.RoleGateway, acks.RoleRelay:
 		return sub.Identity()
@@ -233,19 +234,19 @@ func (sub *subscriber) key() string {
 func (s *Server) disconnect(sub *subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	if sub.left = true; sub.open {
-		s.releaseLocked(sub)
-		s.index.closed[sub.Identity()] = append(s.index.closed[sub.Identity()], sub.key())
+	if sub.handlerReturned = true; sub.open {
+		s.closeStreamLocked(sub)
+		s.index.closed[sub.Identity()] = append(s.index.closed[sub.Identity()], sub.processKey())
 		s.cfg.Log.Info("client disconnected from endpoint updates", "role", sub.Role, "name", sub.Name)
 	}
 }
 
-// releaseLocked marks a stream as closed and detaches its subscriptions.
-func (s *Server) releaseLocked(sub *subscriber) {
-	sub.open, sub.urgent, sub.deferred, sub.rejected, sub.rosterRequests = false, nil, nil, nil, nil
+// closeStreamLocked marks a stream as closed and detaches its subscriptions.
+func (s *Server) closeStreamLocked(sub *subscriber) {
+	sub.open, sub.urgentQueue, sub.deferredQueue, sub.rejected, sub.rosterRequests = false, nil, nil, nil, nil
 	sub.queuedAt = 0
 	if sub.IsRelay() {
-		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.state.GetSubscribers(), maxRelaySubscribers)))
+		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.relayState.GetSubscribers(), maxRelaySubscribers)))
 	} else if !sub.closing.Load() {
 		s.Acks.ExpectReconnect(&sub.Subscriber, 1)
 	}
@@ -257,25 +258,25 @@ func (s *Server) releaseLocked(sub *subscriber) {
 		delete(s.Admission.relays, sub.Name)
 	}
 	s.Admission.recomputeLocked()
-	s.Inspector.abandonQueriesLocked(sub)
+	s.Inspector.markRelayLostLocked(sub)
 	for name, h := range sub.subscriptions {
 		h.sent = nil
-		s.unlistLocked(name, h)
+		s.detachSubscriptionLocked(name, h)
 	}
 }
 
-// unlistLocked removes h from the service's subscriptions and stops tracking its acknowledgements.
-func (s *Server) unlistLocked(service string, h *subscription) {
+// detachSubscriptionLocked stops sending views to a subscription and tracking its acknowledgements.
+func (s *Server) detachSubscriptionLocked(service string, h *subscription) {
 	t := h.topic
 	s.Acks.Leave(&h.progress, !h.version.IsZero())
 	t.subscriptions.remove(h)
 	delete(t.denied, h.sub)
-	if s.index.topics[service] == t && s.index.dropLocked(service, t) {
+	if s.index.topics[service] == t && s.index.dropTopicIfUnusedLocked(service, t) {
 		s.cfg.Release(service)
 	}
 }
 
-// handleRequest processes one message after hello.
+// handleRequest processes one client message after the handshake.
 func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
 	if m.GetApplied() != nil || m.GetHeartbeat() != nil {
 		s.handleAcks(sub, m.GetApplied().GetViews())
@@ -321,8 +322,8 @@ func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
 	for _, name := range e.GetDrop() {
 		if h := sub.subscriptions[name]; h != nil {
-			s.unlistLocked(name, h)
-			h.dropped = true
+			s.detachSubscriptionLocked(name, h)
+			h.unsubscribed = true
 			delete(sub.subscriptions, name)
 		}
 	}
@@ -336,7 +337,7 @@ func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit
 		}
 		s.addSubscriptionLocked(sub, a)
 	}
-	if len(sub.rejected)+len(sub.deferred) > maxQueued {
+	if len(sub.rejected)+len(sub.deferredQueue) > maxQueued {
 		return status.Errorf(codes.ResourceExhausted, "the subscriber is not reading: more than %d responses are queued", maxQueued)
 	}
 	if len(sub.rejected) > 0 {
@@ -414,9 +415,9 @@ func (s *Server) recordAckLocked(sub *subscriber, a *pb.AppliedView) {
 	s.Acks.Ack(&h.progress, v)
 }
 
-// sessionID derives an ID for a subscriber process that is the same at every server. key includes the
-// authenticated identity, so no subscriber can resume or close another identity's session.
-func sessionID(key string) uint64 {
-	sum := sha256.Sum256([]byte(key))
+// sessionID hashes processKey into an ID that is the same at every server. The key includes the
+// authenticated identity, so a client cannot resume or close another identity's session.
+func sessionID(processKey string) uint64 {
+	sum := sha256.Sum256([]byte(processKey))
 	return binary.BigEndian.Uint64(sum[:])
 }

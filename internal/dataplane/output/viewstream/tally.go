@@ -12,39 +12,39 @@ const (
 	maxRelaySubscribers = 1 << 24
 )
 
-// applyTallyLocked passes a relay's report on its subscribers to the tracker.
+// applyTallyLocked passes a relay's subscriber counts and acknowledged versions to tracker.
 func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally) {
 	if d := m.GetDeferredFor(); d != nil {
-		tracker.Defer(d.AsDuration())
+		tracker.RecordRateLimited(d.AsDuration())
 	}
-	reports := map[*acks.Subscription]acks.Report{}
+	reports := map[*acks.Subscription]acks.RelayReport{}
 	for _, x := range m.GetServices() {
 		if h := sub.subscriptions[x.GetService()]; h != nil { // relays are never denied
 			h.deniedAtRelay = int32(min(x.GetDenied(), maxRelaySubscribers))
-			reports[&h.progress] = acks.Report{Tally: tallyFromProto(x), Joined: x.GetJoined(), Closed: x.GetClosed(), Lost: x.GetLost()}
+			reports[&h.progress] = acks.RelayReport{SubscriberCounts: tallyFromProto(x), Subscribed: x.GetJoined(), Unsubscribed: x.GetClosed(), ConnectionLost: x.GetLost()}
 		}
 	}
 	tracker.ApplyReports(reports)
 }
 
-func tallyFromProto(x *pb.ServiceTally) acks.Tally {
+func tallyFromProto(x *pb.ServiceTally) acks.SubscriberCounts {
 	left := int(min(x.GetSubscribers(), maxRelaySubscribers))
-	out := acks.Tally{Subscribers: left, Versions: map[slo.Number]int{}}
+	out := acks.SubscriberCounts{Subscribers: left, Versions: map[slo.VersionKey]int{}}
 	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), maxTallyVersions)] {
 		n := min(int(min(v.GetSubscribers(), maxRelaySubscribers)), left)
 		left -= n
-		out.Versions[slo.Number{Epoch: v.GetEpoch(), Counter: v.GetCounter()}] += n
+		out.Versions[slo.VersionKey{Epoch: v.GetEpoch(), Counter: v.GetCounter()}] += n
 	}
 	return out
 }
 
-// Tallies returns a relay's subscriber counts and acknowledged view versions for each service. Each
+// TakeTallies returns a relay's subscriber counts and acknowledged view versions for each service. Each
 // client connect or disconnect is included in only one call's result.
-func (in *Inspector) Tallies() (out []*pb.ServiceTally) {
+func (in *Inspector) TakeTallies() (out []*pb.ServiceTally) {
 	for _, r := range in.acks.TakeReports() {
 		m := &pb.ServiceTally{
 			Service: r.Service, Subscribers: uint32(r.Subscribers), Denied: uint32(in.DeniedCount(r.Service)),
-			Joined: r.Joined, Closed: r.Closed, Lost: r.Lost,
+			Joined: r.Subscribed, Closed: r.Unsubscribed, Lost: r.ConnectionLost,
 		}
 		for i, n := range r.NewestFirst() {
 			if i < maxTallyVersions {

@@ -45,7 +45,7 @@ func acknowledged(s *viewstream.Server, k slo.Kind) uint64 {
 func TestPropagation_MeasuresAcksAndNamesSlowClients(t *testing.T) {
 	clock := newFakeClock()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
@@ -58,30 +58,30 @@ func TestPropagation_MeasuresAcksAndNamesSlowClients(t *testing.T) {
 	clock.advance(300 * time.Millisecond)
 	quick.ack(two, "")
 	eventually(t, "the first acknowledgement", func() bool { return acknowledged(s, slo.Withdrawal) == 1 })
-	if m := s.Acks.MissedObjectives(); len(m) != 0 {
+	if m := s.Acks.SlowPropagationByService(); len(m) != 0 {
 		t.Errorf("missed too early: %v", m)
 	}
 	clock.advance(6 * time.Second)
-	if m := s.Acks.MissedObjectives()["a"]; !strings.Contains(m, "1 of 2 client acknowledgements arrived within 5s (objective: 99%); 1 behind: gateway/slow (6s)") {
+	if m := s.Acks.SlowPropagationByService()["a"]; !strings.Contains(m, "1 of 2 client acknowledgements arrived within 5s (objective: 99%); 1 behind: gateway/slow (6s)") {
 		t.Errorf("unexpected alert %q", m)
 	}
 	h := s.Inspector.Subscriptions(t.Context(), "a", 0)
-	if len(h.Rows) != 2 || h.Rows[0].Name != "slow" || h.Rows[0].Behind < 6*time.Second || h.Rows[0].Library != "test 1" || !h.Rows[1].Current || h.Rows[1].Behind != 0 {
-		t.Errorf("subscribers: %+v", h.Rows)
+	if len(h.Subscribers) != 2 || h.Subscribers[0].Name != "slow" || h.Subscribers[0].Behind < 6*time.Second || h.Subscribers[0].Library != "test 1" || !h.Subscribers[1].Current || h.Subscribers[1].Behind != 0 {
+		t.Errorf("subscribers: %+v", h.Subscribers)
 	}
 	if len(h.Versions) != 2 || h.Versions[0].Version != two.Version || h.Versions[0].Behind != 0 || h.Versions[1].Subscribers != 1 || h.Versions[1].Behind < 6*time.Second {
 		t.Errorf("versions: %+v", h.Versions)
 	}
 	slow.ack(two, "")
 	eventually(t, "the late acknowledgement", func() bool { return acknowledged(s, slo.Withdrawal) == 2 })
-	if m := s.Acks.MissedObjectives()["a"]; !strings.Contains(m, "all clients are now up to date") {
+	if m := s.Acks.SlowPropagationByService()["a"]; !strings.Contains(m, "all clients are now up to date") {
 		t.Errorf("afterwards: %q", m)
 	}
 }
 
 func TestTally_AcceptedOnlyFromRelays(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
 	c := dial()
@@ -120,7 +120,7 @@ func TestTally_AcceptedOnlyFromRelays(t *testing.T) {
 	}()
 	h := s.Inspector.Subscriptions(context.Background(), "a", 0)
 	<-answer
-	if h.Callers != 400 || len(h.Rows) != 1 || h.Rows[0].Via != "relay-1" || h.Rows[0].Version != one.Version || h.Rows[0].Current || h.Omitted != 399 || len(h.UnreachableRelays) != 0 {
+	if h.Callers != 400 || len(h.Subscribers) != 1 || h.Subscribers[0].Via != "relay-1" || h.Subscribers[0].Version != one.Version || h.Subscribers[0].Current || h.Omitted != 399 || len(h.UnreachableRelays) != 0 {
 		t.Errorf("subscribers: %+v", h)
 	}
 
@@ -129,12 +129,12 @@ func TestTally_AcceptedOnlyFromRelays(t *testing.T) {
 	if _, err := g.awaitClose(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("tally from a gateway: error = %v, want PermissionDenied", err)
 	}
-	s.Views.End()
+	s.Views.EndTerm()
 }
 
 func TestTally_CountsLocalSubscribers(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one, two := published(first, "a", 1, 3), published(first, "a", 2, 2)
 	s.Views.Publish(one, viewdiff.Adds)
 	s.Views.Publish(two, viewdiff.Adds)
@@ -142,8 +142,8 @@ func TestTally_CountsLocalSubscribers(t *testing.T) {
 	subscribe(t, c, "x", nil).welcome().addCached(two)
 	subscribe(t, c, "y", nil).welcome().addCached(one)
 	subscribe(t, c, "z", nil).welcome().add("a")
-	eventually(t, "three subscribers", func() bool { return s.Acks.Tally("a").Subscribers == 3 })
-	got := s.Inspector.Tallies()[0]
+	eventually(t, "three subscribers", func() bool { return s.Acks.CountSubscribers("a").Subscribers == 3 })
+	got := s.Inspector.TakeTallies()[0]
 	if len(got.GetVersions()) != 2 || got.GetVersions()[0].GetCounter() != 2 || got.GetVersions()[1].GetSubscribers() != 1 {
 		t.Errorf("got %v", got)
 	}
@@ -154,18 +154,18 @@ func TestTally_CountsLocalSubscribers(t *testing.T) {
 
 func TestSubscribe_NewEpochReusesStream(t *testing.T) {
 	s, dial := serve(t, viewstream.Config{})
-	s.Views.Begin(first)
+	s.Views.BeginTerm(first)
 	one := published(first, "a", 1, 3)
 	s.Views.Publish(one, viewdiff.Adds)
 	r := subscribe(t, dial(), "g", nil).welcome().addCached(one)
-	s.Views.Begin(second)
+	s.Views.BeginTerm(second)
 	s.Views.Publish(published(second, "a", 2, 3), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); c.Full() || c.To != (view.Version{Incarnation: second.Incarnation, Epoch: 2, Counter: 2}) || len(c.Put) != 0 {
 		t.Errorf("change = %+v, want only a new version", c)
 	}
 	third := view.Epoch{Incarnation: "other", Number: 1, Nonce: "x"}
-	s.Views.Begin(third)
+	s.Views.BeginTerm(third)
 	s.Views.Publish(published(third, "a", 1, 1), viewdiff.Adds)
 	r.welcome()
 	if c := r.change(); !c.Full() || c.Epoch != third {

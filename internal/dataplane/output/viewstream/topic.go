@@ -12,17 +12,18 @@ import (
 
 // topic holds a service's subscriptions, its newest view, and recent views that serve as delta bases.
 type topic struct {
-	// mu guards frames and the versions of denied subscribers while index.mu is held for reading.
+	// mu is needed when the server-wide lock, index.mu, is only read-locked. It guards updateCache, and
+	// subscription.progress of the subscribers in denied.
 	mu sync.Mutex
 
 	name          string
 	newest        *view.Service
-	digest        viewdiff.Digest // of newest
+	newestDigest  viewdiff.Digest
 	publishedAt   time.Duration
 	recent        []recentView // the newest is last
-	frames        map[frameKey]*frame
+	updateCache   map[frameKey]*frame
 	subscriptions subscriptionList
-	denied        map[*subscriber]struct{} // denied by the caller policy
+	denied        map[*subscriber]struct{} // subscribers that may not call the service
 }
 
 // recentView is a recent view, kept so that subscribers that have it can be sent a delta.
@@ -32,20 +33,20 @@ type recentView struct {
 	kind   viewdiff.ChangeKind // relative to the previous view
 }
 
-func (t *topic) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, now time.Duration) {
-	t.newest, t.digest, t.publishedAt = v, digest, now
+func (t *topic) setNewestView(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, now time.Duration) {
+	t.newest, t.newestDigest, t.publishedAt = v, digest, now
 	t.recent = viewwatch.TrimHistory(append(t.recent, recentView{v, digest, kind}),
 		func(r recentView) *view.Service { return r.view })
-	clear(t.frames)
+	clear(t.updateCache)
 }
 
-// base returns the recent view with version v and digest, to compute a subscriber's delta from, or
-// nil if none is kept. If digest matches the newest view, it returns that view relabeled as v.
-func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
+// deltaBase finds the view that a subscriber has, given its version and digest. It returns nil if no
+// delta can be computed from that view.
+func (t *topic) deltaBase(v view.Version, digest viewdiff.Digest) *view.Service {
 	if v.IsZero() || v.Compare(t.newest.Version) == view.Incomparable || v.Compare(t.newest.Version) == view.Newer {
 		return nil
 	}
-	if digest == t.digest {
+	if digest == t.newestDigest { // same content as the newest view, so only the version changes
 		same := *t.newest
 		same.Version = v
 		return &same
@@ -58,26 +59,26 @@ func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
 	return nil
 }
 
-// frame returns the cached update from base, which has digest, to the newest view. A nil base gives
-// the full view. epoch is the leader term announced to the subscribers.
-func (t *topic) frame(base *view.Service, digest viewdiff.Digest, epoch view.Epoch) *frame {
+// updateFrom returns the update that turns base into the newest view, and caches it for other
+// subscribers. If base is nil, the update holds the full view.
+func (t *topic) updateFrom(base *view.Service, baseDigest viewdiff.Digest, epoch view.Epoch) *frame {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := frameKey{}
 	if base != nil {
-		key = frameKey{base.Version, digest}
+		key = frameKey{base.Version, baseDigest}
 	}
-	f := t.frames[key]
+	f := t.updateCache[key]
 	if f == nil {
-		f = &frame{base: base, to: t.newest, epoch: epoch}
-		f.kind, f.removed = t.since(base)
-		t.frames[key] = f
+		f = &frame{base: base, target: t.newest, epoch: epoch}
+		f.kind, f.removed = t.changesSince(base)
+		t.updateCache[key] = f
 	}
 	return f
 }
 
-// since returns the kinds of change and the endpoint removals in the recent views after base.
-func (t *topic) since(base *view.Service) (kind viewdiff.ChangeKind, removed []view.Removal) {
+// changesSince returns the kinds of change and the endpoint removals in the recent views after base.
+func (t *topic) changesSince(base *view.Service) (kind viewdiff.ChangeKind, removed []view.Removal) {
 	if base == nil {
 		return viewdiff.Adds, nil
 	}

@@ -46,7 +46,7 @@ type Instance struct {
 }
 
 // CertDir returns the directory that holds the instance's copy of the certificate.
-func (in Instance) CertDir() string { return filepath.Join(in.Dir, "identity") }
+func (inst Instance) CertDir() string { return filepath.Join(inst.Dir, "identity") }
 
 // Manager caches one certificate per service on disk, so that instances started during a
 // control-plane outage have one too. A missing certificate never prevents a start.
@@ -66,26 +66,26 @@ func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir
 func (m *Manager) Enabled() bool { return m.Issuer.Issue != nil }
 
 // Install gives a new instance its service's certificate, if one is available.
-func (m *Manager) Install(ctx context.Context, in Instance) {
-	if cached, err := credential.Exists(m.serviceDir(in.Service)); err == nil && !cached && m.Connected() {
-		m.renew(ctx, in.Service, firstIssueTimeout)
+func (m *Manager) Install(ctx context.Context, inst Instance) {
+	if cached, err := credential.Exists(m.serviceDir(inst.Service)); err == nil && !cached && m.Connected() {
+		m.renew(ctx, inst.Service, firstIssueTimeout)
 	}
-	err := m.copyTo(in)
+	err := m.copyToInstance(inst)
 	if errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
-		err = os.Mkdir(in.CertDir(), 0o711)
+		err = os.Mkdir(inst.CertDir(), 0o711)
 	}
 	if err != nil {
-		m.Log.Warn("cannot install an instance's certificate", "instance", in.ID, "error", err)
+		m.Log.Warn("cannot install an instance's certificate", "instance", inst.ID, "error", err)
 	}
 }
 
-// copyTo writes the service's cached certificate and key into the instance's directory.
-func (m *Manager) copyTo(in Instance) error {
-	files, err := credential.Load(m.serviceDir(in.Service))
-	if err != nil || in.Dir == "" {
+// copyToInstance writes the service's cached certificate and key into the instance's directory.
+func (m *Manager) copyToInstance(inst Instance) error {
+	files, err := credential.Load(m.serviceDir(inst.Service))
+	if err != nil || inst.Dir == "" {
 		return err
 	}
-	user, err := process.LookupUser(in.User)
+	user, err := process.LookupUser(inst.User)
 	if err != nil {
 		return err
 	}
@@ -93,19 +93,19 @@ func (m *Manager) copyTo(in Instance) error {
 	if user != nil {
 		files.Owner = &credential.Owner{UID: int(user.Credential.Uid), GID: int(user.Credential.Gid)}
 	}
-	return files.Write(in.CertDir())
+	return files.Write(inst.CertDir())
 }
 
-// Refresh renews the certificates that are missing or due and updates the instances' copies. It
-// deletes the certificates of services that are not in the map.
+// Refresh renews missing or expiring certificates and updates the instances' copies. services lists
+// the instances by service name. The certificates of all other services are deleted.
 func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	for service, instances := range services {
 		if !m.needsRenewal(service) || !m.renew(ctx, service, issueTimeout) {
 			continue
 		}
-		for _, in := range instances {
-			if err := m.copyTo(in); err != nil {
-				m.Log.Warn("cannot update an instance's certificate", "instance", in.ID, "error", err)
+		for _, inst := range instances {
+			if err := m.copyToInstance(inst); err != nil {
+				m.Log.Warn("cannot update an instance's certificate", "instance", inst.ID, "error", err)
 			}
 		}
 	}
@@ -151,9 +151,9 @@ func (m *Manager) renew(ctx context.Context, service string, timeout time.Durati
 	err := m.issue(limited, service)
 	switch {
 	case err == nil:
-		m.outage.Recovered(time.Now())
+		m.outage.RecordSuccess(time.Now())
 		return true
-	case ctx.Err() == nil && m.outage.Failed(time.Now()):
+	case ctx.Err() == nil && m.outage.RecordFailure(time.Now()):
 		m.Log.Warn("cannot obtain a workload certificate; instances keep running", "service", service, "error", err, "for", m.outage.Downtime(time.Now()).Round(time.Second))
 	}
 	return false
@@ -165,7 +165,7 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 	if err != nil {
 		return err
 	}
-	csr, err := key.Request()
+	csr, err := key.NewCSR()
 	if err != nil {
 		return err
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// eligibleGateways returns the sorted names of the gateways that may be given p's request capacity.
-func (l *ledger) eligibleGateways(p *pool) []string {
+// eligibleGateways returns the sorted names of the gateways that may be granted credits from p.
+func (l *ledger) eligibleGateways(p *instanceCredits) []string {
 	if p.withdrawn || len(p.unreported) > 0 {
 		return nil
 	}
@@ -21,19 +21,18 @@ func (l *ledger) eligibleGateways(p *pool) []string {
 	return out
 }
 
-// balanceAll divides every instance's unallocated request capacity among the gateways.
-func (l *ledger) balanceAll() []transfer {
-	var out []transfer
-	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
-		out = append(out, l.balance(instance, l.pools[instance])...)
+// grantAllFreeCredits divides the unowned credits of every instance among the gateways.
+func (l *ledger) grantAllFreeCredits() []creditMessage {
+	var out []creditMessage
+	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
+		out = append(out, l.grantFreeCredits(instance, l.instances[instance])...)
 	}
 	return out
 }
 
-// balance gives gateways all of an instance's unowned credits (permits for one concurrent request).
-// Gateways with queued requests come first, then those with the fewest credits. Ties go to the
-// gateway that least recently returned a credit.
-func (l *ledger) balance(instance string, p *pool) []transfer {
+// grantFreeCredits divides an instance's unowned credits among the gateways, in grantPriority order.
+// Ties go to the gateway that least recently returned a credit.
+func (l *ledger) grantFreeCredits(instance string, p *instanceCredits) []creditMessage {
 	eligible := l.eligibleGateways(p)
 	if len(eligible) == 0 {
 		return nil
@@ -41,27 +40,27 @@ func (l *ledger) balance(instance string, p *pool) []transfer {
 	granted := map[string]int{} // keyed by gateway
 	for range p.free() {
 		name := slices.MinFunc(eligible, func(a, b string) int {
-			return cmp.Or(l.rank(p, a)-l.rank(p, b), cmp.Compare(p.lastReturn[a], p.lastReturn[b]))
+			return cmp.Or(l.grantPriority(p, a)-l.grantPriority(p, b), cmp.Compare(p.lastReturn[a], p.lastReturn[b]))
 		})
 		p.owned[name]++
 		granted[name]++
 	}
-	var out []transfer
+	var out []creditMessage
 	for _, name := range eligible {
 		if granted[name] > 0 {
-			out = append(out, transfer{gateway: name, instance: instance, grant: granted[name]})
+			out = append(out, creditMessage{gateway: name, instance: instance, grant: granted[name]})
 		}
 	}
 	return out
 }
 
-// rank returns a gateway's priority for receiving p's spare capacity; the lowest is served first.
-// Gateways with queued requests come before idle ones, then those with less capacity come first.
-func (l *ledger) rank(p *pool, gateway string) int {
-	owned, hasQueue := p.owned[gateway], l.gateways[gateway].waiting[p.group] > 0
+// grantPriority ranks a gateway for the next free credit; the lowest value wins. Gateways with queued
+// requests come first. Next, fewer credits beat more.
+func (l *ledger) grantPriority(p *instanceCredits, gateway string) int {
+	owned, hasQueue := p.owned[gateway], l.gateways[gateway].queueLengths[p.group] > 0
 	switch {
 	case !hasQueue:
-		return owned + p.size // after all gateways with queued requests
+		return owned + p.capacity // after all gateways with queued requests
 	case owned == 0:
 		return -1
 	default:
@@ -69,84 +68,81 @@ func (l *ledger) rank(p *pool, gateway string) int {
 	}
 }
 
-// recallSurplus asks gateways with no queued requests to return what they hold beyond an even share
-// of the instance's capacity. It makes room for a gateway that has just connected.
-func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
+// recallSurplus asks gateways with empty queues to return credits beyond an even share. This frees
+// credits for a gateway that has just connected.
+func (l *ledger) recallSurplus(instance string, p *instanceCredits) []creditMessage {
 	eligible := l.eligibleGateways(p)
 	if len(eligible) < 2 {
 		return nil
 	}
-	share := (p.size + len(eligible) - 1) / len(eligible)
-	var out []transfer
+	share := (p.capacity + len(eligible) - 1) / len(eligible)
+	var out []creditMessage
 	for _, name := range eligible {
 		surplus := p.owned[name] - share - p.recalled[name]
-		if surplus > 0 && l.gateways[name].waiting[p.group] == 0 {
+		if surplus > 0 && l.gateways[name].queueLengths[p.group] == 0 {
 			p.recalled[name] += surplus
-			out = append(out, transfer{gateway: name, instance: instance, recall: surplus})
+			out = append(out, creditMessage{gateway: name, instance: instance, recall: surplus})
 		}
 	}
 	return out
 }
 
-// recallFor asks other gateways to return capacity for a gateway whose requests are queued for a
-// group of instances. waiting is the queue's length, and limits how much is requested. Normally only
-// spare capacity is requested. With rotate, busy gateways also give some up, so that none starves.
-func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []transfer {
-	var out []transfer
+// recallForQueue asks other gateways to return up to queueLength credits, for a gateway that has
+// requests queued in a request group. Normally it asks only for spare credits. With preempt, it also
+// asks for credits that busy gateways need, so that no gateway starves.
+func (l *ledger) recallForQueue(gateway, group string, queueLength int, preempt bool) []creditMessage {
+	var out []creditMessage
 	recalled := 0
-	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
-		p := l.pools[instance]
+	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
+		p := l.instances[instance]
 		eligible := l.eligibleGateways(p)
 		if p.group != group || !slices.Contains(eligible, gateway) {
 			continue
 		}
 		for _, name := range eligible {
-			if name == gateway || waiting <= recalled {
+			if name == gateway || queueLength <= recalled {
 				continue
 			}
-			n := min(l.spareCredits(p, name, len(eligible)), waiting-recalled)
-			if n <= 0 && rotate && p.owned[name] > p.recalled[name] && l.shouldTransfer(gateway, recalled, name, group) {
+			n := min(l.spareCredits(p, name, len(eligible)), queueLength-recalled)
+			if n <= 0 && preempt && p.owned[name] > p.recalled[name] && l.isUnfairSplit(group, name, gateway, recalled) {
 				n = 1
 			}
 			if n > 0 {
 				p.recalled[name] += n
 				recalled += n
-				out = append(out, transfer{gateway: name, instance: instance, recall: n})
+				out = append(out, creditMessage{gateway: name, instance: instance, recall: n})
 			}
 		}
 	}
 	return out
 }
 
-// spareCredits returns how much of p's capacity, in concurrent requests, a gateway can be asked to
-// return. A gateway with queued requests keeps an even share among the eligible gateways. Any other
-// gateway returns half of what it holds, rounded up.
-func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
+// spareCredits returns how many credits a gateway can be asked to return. A gateway with queued
+// requests keeps an even share. Any other gateway can spare half of its credits, rounded up.
+func (l *ledger) spareCredits(p *instanceCredits, gateway string, gatewayCount int) int {
 	owned := p.owned[gateway] - p.recalled[gateway]
-	if l.gateways[gateway].waiting[p.group] > 0 {
-		return owned - (p.size+eligible-1)/eligible
+	if l.gateways[gateway].queueLengths[p.group] > 0 {
+		return owned - (p.capacity+gatewayCount-1)/gatewayCount
 	}
 	return (owned + 1) / 2
 }
 
-// shouldTransfer reports whether fairness requires moving one credit (a permit for one concurrent
-// request to the group's instances) between two gateways. The donor, from, must hold at least two
-// more than the recipient. If credits are fewer than gateways, the donor must hold some and the
-// recipient none. recalled counts credits that are already on their way to the recipient.
-func (l *ledger) shouldTransfer(to string, recalled int, from, group string) bool {
-	owned, other, all, eligible := recalled, 0, 0, 0
-	for _, p := range l.pools {
+// isUnfairSplit reports whether donor has so many more of a request group's credits than recipient
+// that it must give one up. incoming counts the credits already recalled for recipient.
+func (l *ledger) isUnfairSplit(group, donor, recipient string, incoming int) bool {
+	owned, other, all, eligible := incoming, 0, 0, 0
+	for _, p := range l.instances {
 		eligibleCount := len(l.eligibleGateways(p))
 		if p.group != group || eligibleCount == 0 {
 			continue
 		}
-		owned += p.owned[to] - p.recalled[to]
-		other += p.owned[from] - p.recalled[from]
-		all += p.size
+		owned += p.owned[recipient] - p.recalled[recipient]
+		other += p.owned[donor] - p.recalled[donor]
+		all += p.capacity
 		eligible = max(eligible, eligibleCount)
 	}
 	if all < eligible {
-		return owned <= 0 && other > 0
+		return owned <= 0 && other > 0 // too few credits for one each, so gateways take turns
 	}
 	return other-owned >= 2
 }

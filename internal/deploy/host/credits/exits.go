@@ -16,9 +16,9 @@ type pendingExit struct {
 	Waiting []string `json:"waiting"`
 }
 
-// Exited records the exit of an instance, which need not have been added. offered means that gateways
-// were told about it; its port then stays allocated until all of them have acknowledged the exit.
-func (b *Broker) Exited(id string, port int, offered bool) {
+// RecordExit records an instance's exit, even if Add was never called. If the instance was offered to
+// the gateways, its port stays allocated until all of them acknowledge the exit.
+func (b *Broker) RecordExit(id string, port int, offered bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.instances, id)
@@ -31,7 +31,7 @@ func (b *Broker) Exited(id string, port int, offered bool) {
 	if offered {
 		e.Waiting = slices.Sorted(maps.Keys(b.ledger.gateways))
 		for _, l := range b.links {
-			l.out.exited(id)
+			l.out.queueExitNotice(id)
 		}
 	}
 	b.exits[id] = e
@@ -40,17 +40,17 @@ func (b *Broker) Exited(id string, port int, offered bool) {
 
 // PendingExits returns the exited instances whose ports are still allocated, and whether a
 // connected gateway has yet to acknowledge any of them.
-func (b *Broker) PendingExits() (ids []string, awaited bool) {
+func (b *Broker) PendingExits() (ids []string, awaitingAck bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, e := range b.exits {
 		ids = append(ids, id)
-		awaited = awaited || slices.ContainsFunc(e.Waiting, b.connectedLocked)
+		awaitingAck = awaitingAck || slices.ContainsFunc(e.Waiting, b.connectedLocked)
 	}
-	return ids, awaited
+	return ids, awaitingAck
 }
 
-// SaveExits writes the pending exits to disk.
+// SaveExits saves the list of exited instances whose ports have not been released yet.
 func (b *Broker) SaveExits() error {
 	b.exitsMu.Lock()
 	defer b.exitsMu.Unlock()

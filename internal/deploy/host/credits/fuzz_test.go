@@ -10,14 +10,14 @@ import (
 )
 
 // forEachMessage decodes protobuf messages, each prefixed with a two-byte length.
-func forEachMessage[M proto.Message](in []byte, make func() M, handle func(M)) {
-	for len(in) >= 2 {
-		n := min(int(binary.BigEndian.Uint16(in)), len(in)-2)
+func forEachMessage[M proto.Message](inst []byte, make func() M, handle func(M)) {
+	for len(inst) >= 2 {
+		n := min(int(binary.BigEndian.Uint16(inst)), len(inst)-2)
 		m := make()
-		if proto.Unmarshal(in[2:2+n], m) == nil {
+		if proto.Unmarshal(inst[2:2+n], m) == nil {
 			handle(m)
 		}
-		in = in[2+n:]
+		inst = inst[2+n:]
 	}
 }
 
@@ -41,22 +41,22 @@ func FuzzGatewayMessages(f *testing.F) {
 		&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: "i", Credits: 9}}}))
 	f.Add(encodeMessages(f, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: "g", Waiting: -1}}},
 		&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Withdrawn{Withdrawn: &pb.WithdrawalAck{Instance: "i"}}}, &pb.ExchangeResponse{}))
-	f.Fuzz(func(t *testing.T, in []byte) {
+	f.Fuzz(func(t *testing.T, inst []byte) {
 		const all = 3
 		l := newLedger()
 		l.setGateways([]string{"gw"})
 		l.connect("gw", nil)
 		l.addInstance("i", "g", all, false)
-		forEachMessage(in, func() *pb.ExchangeResponse { return &pb.ExchangeResponse{} }, func(m *pb.ExchangeResponse) {
+		forEachMessage(inst, func() *pb.ExchangeResponse { return &pb.ExchangeResponse{} }, func(m *pb.ExchangeResponse) {
 			switch {
 			case m.GetReturned() != nil:
 				l.returnCredits("gw", m.GetReturned().GetInstance(), int(m.GetReturned().GetCredits()))
 			case m.GetRefused() != nil:
-				l.suspend("gw", m.GetRefused().GetInstance(), int(m.GetRefused().GetCredits()))
+				l.suspendGrants("gw", m.GetRefused().GetInstance(), int(m.GetRefused().GetCredits()))
 			case m.GetDemand() != nil:
-				l.setDemand("gw", m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting()))
+				l.setQueueLength("gw", m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting()))
 			}
-			if outstanding := l.outstanding("i"); outstanding < 0 || outstanding > all {
+			if outstanding := l.outstandingCredits("i"); outstanding < 0 || outstanding > all {
 				t.Fatalf("%d of %d credits are outstanding after %v", outstanding, all, m)
 			}
 		})

@@ -5,20 +5,19 @@ import (
 	"slices"
 )
 
-// ledger tracks which gateway owns each credit: a permit for one concurrent request to an instance.
-// An instance's owned and free credits always add up to its concurrency limit. The ledger has no
-// clock or I/O; its methods return the messages to send.
+// ledger tracks which gateway owns each credit. An instance's owned and free credits always add up to
+// its concurrency limit. The ledger has no clock or I/O; its methods return the messages to send.
 type ledger struct {
-	pools    map[string]*pool         // keyed by instance ID
-	gateways map[string]*gatewayState // keyed by name
+	instances map[string]*instanceCredits // keyed by instance ID
+	gateways  map[string]*gatewayState    // keyed by name
 }
 
-// pool holds one instance's credits. A credit lets a gateway send one request at a time.
-type pool struct {
-	group string         // names the instances that share a gateway request queue
-	size  int            // total credits: the instance's concurrency
-	owned map[string]int // positive credit counts, keyed by gateway
-	// unreported is the set of gateways that have yet to report their credits for an adopted instance.
+// instanceCredits records how one instance's credits are divided among the gateways.
+type instanceCredits struct {
+	group    string         // the instance's request group
+	capacity int            // total credits: the instance's concurrency
+	owned    map[string]int // positive credit counts, keyed by gateway
+	// unreported is the set of gateways that have not reported their credits since the host restarted.
 	// No credits are granted until it is empty.
 	unreported map[string]bool
 	// suspended is the set of gateways whose connections the instance refused. They get no credits
@@ -26,30 +25,30 @@ type pool struct {
 	suspended map[string]bool
 	// recalled counts the credits that each gateway has been asked to return.
 	recalled map[string]int
-	// lastReturn has the sequence number of each gateway's latest return, for breaking ties.
-	lastReturn map[string]uint64
-	returns    uint64 // sequence number of the latest return
-	withdrawn  bool   // no further credits are granted
+	// lastReturn orders the gateways by when they last returned credits. Values come from returnCount.
+	lastReturn  map[string]uint64
+	returnCount uint64 // how many times gateways have returned credits
+	withdrawn   bool   // no further credits are granted
 }
 
 // gatewayState records whether a gateway is connected and how many requests it has queued.
 type gatewayState struct {
-	connected bool
-	waiting   map[string]int // queue lengths by group of instances; always positive
+	connected    bool
+	queueLengths map[string]int // by request group; always positive
 }
 
-// transfer gives a gateway some of an instance's capacity, or asks it to return unused capacity.
-type transfer struct {
+// creditMessage grants a gateway credits for an instance, or asks it to return unused ones.
+type creditMessage struct {
 	gateway, instance string
-	grant, recall     int // concurrent requests to give, and to ask back
+	grant, recall     int // number of credits to give, and to ask back
 }
 
 func newLedger() *ledger {
-	return &ledger{pools: map[string]*pool{}, gateways: map[string]*gatewayState{}}
+	return &ledger{instances: map[string]*instanceCredits{}, gateways: map[string]*gatewayState{}}
 }
 
-// outstanding returns how many concurrent requests all gateways together may send to the instance.
-func (p *pool) outstanding() int {
+// totalOwned returns the number of credits that all gateways hold together.
+func (p *instanceCredits) totalOwned() int {
 	sum := 0
 	for _, n := range p.owned {
 		sum += n
@@ -57,23 +56,22 @@ func (p *pool) outstanding() int {
 	return sum
 }
 
-// free returns the instance's capacity, in concurrent requests, that no gateway has been given.
-func (p *pool) free() int { return p.size - p.outstanding() }
+// free returns the number of credits that no gateway holds.
+func (p *instanceCredits) free() int { return p.capacity - p.totalOwned() }
 
-// set records that the gateway may send n concurrent requests to the instance.
-func (p *pool) set(gateway string, n int) {
-	if n <= 0 {
+func (p *instanceCredits) setOwned(gateway string, credits int) {
+	if credits <= 0 {
 		delete(p.owned, gateway)
 		return
 	}
-	p.owned[gateway] = n
+	p.owned[gateway] = credits
 }
 
-// setGateways replaces the known gateways and redistributes the capacity that removed ones held.
-func (l *ledger) setGateways(names []string) []transfer {
+// setGateways replaces the known gateways and redistributes the credits of removed ones.
+func (l *ledger) setGateways(names []string) []creditMessage {
 	for _, name := range names {
 		if l.gateways[name] == nil {
-			l.gateways[name] = &gatewayState{waiting: map[string]int{}}
+			l.gateways[name] = &gatewayState{queueLengths: map[string]int{}}
 		}
 	}
 	for name := range l.gateways {
@@ -81,14 +79,14 @@ func (l *ledger) setGateways(names []string) []transfer {
 			continue
 		}
 		delete(l.gateways, name)
-		for _, p := range l.pools {
+		for _, p := range l.instances {
 			p.removeGateway(name)
 		}
 	}
-	return l.balanceAll()
+	return l.grantAllFreeCredits()
 }
 
-func (p *pool) removeGateway(gateway string) {
+func (p *instanceCredits) removeGateway(gateway string) {
 	delete(p.owned, gateway)
 	delete(p.unreported, gateway)
 	delete(p.suspended, gateway)
@@ -96,51 +94,50 @@ func (p *pool) removeGateway(gateway string) {
 	delete(p.lastReturn, gateway)
 }
 
-// addInstance divides a capacity of size concurrent requests among gateways. For an instance adopted
-// from an earlier host process, that is postponed until all gateways report what they already hold.
-func (l *ledger) addInstance(instance, group string, size int, adopted bool) []transfer {
-	p := &pool{
-		group: group, size: max(size, 1), owned: map[string]int{},
+// addInstance creates an instance's credits and returns the grants to send. An instance adopted from
+// an earlier host process gets no grants until all gateways report the credits that they hold.
+func (l *ledger) addInstance(instance, requestGroup string, capacity int, adopted bool) []creditMessage {
+	p := &instanceCredits{
+		group: requestGroup, capacity: max(capacity, 1), owned: map[string]int{},
 		unreported: map[string]bool{}, suspended: map[string]bool{}, recalled: map[string]int{}, lastReturn: map[string]uint64{},
 	}
-	l.pools[instance] = p
+	l.instances[instance] = p
 	if adopted {
 		for name := range l.gateways {
 			p.unreported[name] = true
 		}
 	}
-	return l.balance(instance, p)
+	return l.grantFreeCredits(instance, p)
 }
 
-// withdraw stops sharing out an instance's capacity. Gateways return theirs as requests finish.
+// withdraw stops granting an instance's credits. Gateways return theirs as requests finish.
 func (l *ledger) withdraw(instance string) {
-	if p := l.pools[instance]; p != nil {
+	if p := l.instances[instance]; p != nil {
 		p.withdrawn = true
 	}
 }
 
-func (l *ledger) removeInstance(instance string) { delete(l.pools, instance) }
+func (l *ledger) removeInstance(instance string) { delete(l.instances, instance) }
 
-// outstanding returns how many concurrent requests gateways may still send to an instance. A gateway
-// that has not reported its share since the host restarted counts as one.
-func (l *ledger) outstanding(instance string) int {
-	p := l.pools[instance]
+// outstandingCredits returns how many of an instance's credits gateways hold. It assumes one credit
+// for each gateway that has not reported since the host restarted.
+func (l *ledger) outstandingCredits(instance string) int {
+	p := l.instances[instance]
 	if p == nil {
 		return 0
 	}
-	return p.outstanding() + len(p.unreported)
+	return p.totalOwned() + len(p.unreported)
 }
 
-// mayOwn reports whether the gateway holds some of the instance's capacity, or has not said yet.
-func (l *ledger) mayOwn(gateway, instance string) bool {
-	p := l.pools[instance]
+// mayOwnCredits reports whether the gateway holds credits for the instance, or has yet to report.
+func (l *ledger) mayOwnCredits(gateway, instance string) bool {
+	p := l.instances[instance]
 	return p != nil && (p.owned[gateway] > 0 || p.unreported[gateway])
 }
 
-// unavailable returns how many concurrent requests each disconnected gateway may still send to the
-// instance, keyed by gateway name, or nil if there are none.
-func (l *ledger) unavailable(instance string) map[string]int {
-	p := l.pools[instance]
+// heldByDisconnected returns how many of an instance's credits each disconnected gateway may hold.
+func (l *ledger) heldByDisconnected(instance string) map[string]int {
+	p := l.instances[instance]
 	if p == nil {
 		return nil
 	}
@@ -161,119 +158,118 @@ func (l *ledger) unavailable(instance string) map[string]int {
 	return out
 }
 
-// reclaim gives an exited gateway's share of an instance's capacity to the other gateways.
-func (l *ledger) reclaim(gateway, instance string) []transfer {
-	p := l.pools[instance]
+// reclaim gives an exited gateway's credits for an instance to the other gateways.
+func (l *ledger) reclaim(gateway, instance string) []creditMessage {
+	p := l.instances[instance]
 	if p == nil {
 		return nil
 	}
 	p.removeGateway(gateway)
-	return l.balance(instance, p)
+	return l.grantFreeCredits(instance, p)
 }
 
-// connect marks a gateway as connected. balances is the capacity that it says it holds, by instance
-// ID (none after a restart). It is asked to return any that exceeds an instance's limit.
-func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
+// connect marks a gateway as connected, and returns the grants and recalls that give it a fair share.
+// heldCredits is the gateway's own count of its credits, by instance ID.
+func (l *ledger) connect(gateway string, heldCredits map[string]int) []creditMessage {
 	g := l.gateways[gateway]
 	if g == nil {
 		return nil
 	}
-	g.connected, g.waiting = true, map[string]int{}
-	var out []transfer
-	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
-		p := l.pools[instance]
+	g.connected, g.queueLengths = true, map[string]int{}
+	var out []creditMessage
+	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
+		p := l.instances[instance]
 		p.removeGateway(gateway)
-		reported := max(balances[instance], 0)
+		reported := max(heldCredits[instance], 0)
 		accepted := min(reported, p.free())
-		p.set(gateway, accepted)
-		if reported > accepted {
-			out = append(out, transfer{gateway: gateway, instance: instance, recall: reported - accepted})
+		p.setOwned(gateway, accepted)
+		if reported > accepted { // the rest would exceed the instance's concurrency limit
+			out = append(out, creditMessage{gateway: gateway, instance: instance, recall: reported - accepted})
 		}
-		out = append(out, l.balance(instance, p)...)
+		out = append(out, l.grantFreeCredits(instance, p)...)
 		out = append(out, l.recallSurplus(instance, p)...)
 	}
 	return out
 }
 
-// disconnect forgets a gateway's queued requests. It may still be serving, so it keeps its capacity.
+// disconnect marks a gateway as disconnected. It may still be serving, so it keeps its credits.
 func (l *ledger) disconnect(gateway string) {
 	if g := l.gateways[gateway]; g != nil {
-		g.connected, g.waiting = false, map[string]int{}
+		g.connected, g.queueLengths = false, map[string]int{}
 	}
 }
 
-// returnCredits records that a gateway gave back capacity for n concurrent requests to the instance,
-// and redistributes it. n is capped at what the gateway held.
-func (l *ledger) returnCredits(gateway, instance string, n int) []transfer {
-	p := l.pools[instance]
+// returnCredits records that a gateway gave back n of an instance's credits, and grants them again.
+func (l *ledger) returnCredits(gateway, instance string, n int) []creditMessage {
+	p := l.instances[instance]
 	if p == nil || n <= 0 || l.gateways[gateway] == nil {
 		return nil
 	}
-	p.set(gateway, p.owned[gateway]-n)
+	p.setOwned(gateway, p.owned[gateway]-n)
 	p.recalled[gateway] = max(p.recalled[gateway]-n, 0)
-	p.returns++
-	p.lastReturn[gateway] = p.returns
-	return l.balance(instance, p)
+	p.returnCount++
+	p.lastReturn[gateway] = p.returnCount
+	return l.grantFreeCredits(instance, p)
 }
 
-// suspend takes back capacity for n concurrent requests from a gateway whose connection the instance
-// refused. The gateway gets no more of that instance's capacity until resume is called.
-func (l *ledger) suspend(gateway, instance string, n int) []transfer {
-	p := l.pools[instance]
+// suspendGrants takes back n credits from a gateway that could not connect to the instance. The
+// gateway gets no more credits for that instance until resumeGrants is called.
+func (l *ledger) suspendGrants(gateway, instance string, n int) []creditMessage {
+	p := l.instances[instance]
 	if p == nil || l.gateways[gateway] == nil {
 		return nil
 	}
 	p.suspended[gateway] = true
-	p.set(gateway, p.owned[gateway]-max(n, 0))
-	return l.balance(instance, p)
+	p.setOwned(gateway, p.owned[gateway]-max(n, 0))
+	return l.grantFreeCredits(instance, p)
 }
 
-// resume shares an instance's capacity again with the gateways that had failed to connect to it.
-func (l *ledger) resume(instance string) []transfer {
-	p := l.pools[instance]
+// resumeGrants grants an instance's credits again to gateways that had failed to connect to it.
+func (l *ledger) resumeGrants(instance string) []creditMessage {
+	p := l.instances[instance]
 	if p == nil || len(p.suspended) == 0 {
 		return nil
 	}
 	clear(p.suspended)
-	return l.balance(instance, p)
+	return l.grantFreeCredits(instance, p)
 }
 
-// Limits on how many request queues a gateway may report, and on the length of their names.
+// Limits on how many request groups a gateway may report queues for, and on their names' length.
 const (
-	maxDemandGroups = 4096
-	maxGroupName    = 256
+	maxQueuesPerGateway = 4096
+	maxGroupName        = 256
 )
 
-// setDemand records how many requests a gateway has queued for a group of instances, and returns the
-// transfers that move capacity to that gateway.
-func (l *ledger) setDemand(gateway, group string, waiting int) []transfer {
+// setQueueLength records how many requests a gateway has queued in a request group. It returns the
+// grants and recalls that move credits to that gateway.
+func (l *ledger) setQueueLength(gateway, group string, length int) []creditMessage {
 	g := l.gateways[gateway]
 	if g == nil || !g.connected {
 		return nil
 	}
-	if waiting <= 0 {
-		delete(g.waiting, group)
+	if length <= 0 {
+		delete(g.queueLengths, group)
 		return nil
 	}
-	if len(group) > maxGroupName || g.waiting[group] == 0 && len(g.waiting) >= maxDemandGroups {
+	if len(group) > maxGroupName || g.queueLengths[group] == 0 && len(g.queueLengths) >= maxQueuesPerGateway {
 		return nil
 	}
-	g.waiting[group] = waiting
-	out := l.balanceAll()
-	return append(out, l.recallFor(gateway, group, waiting, false)...)
+	g.queueLengths[group] = length
+	out := l.grantAllFreeCredits()
+	return append(out, l.recallForQueue(gateway, group, length, false)...)
 }
 
-// rebalance asks gateways again to give up capacity for those with queued requests, because some may
-// have become idle. It also makes busy gateways take turns. It is called every rebalanceInterval.
-func (l *ledger) rebalance() []transfer {
-	var out []transfer
-	for _, p := range l.pools {
+// rebalance recalls credits for every gateway that has queued requests. Even busy gateways must give
+// up credits if they hold an unfair share. It is called every rebalanceInterval.
+func (l *ledger) rebalance() []creditMessage {
+	var out []creditMessage
+	for _, p := range l.instances {
 		clear(p.recalled)
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.gateways)) {
-		waiting := l.gateways[name].waiting
+		waiting := l.gateways[name].queueLengths
 		for _, group := range slices.Sorted(maps.Keys(waiting)) {
-			out = append(out, l.recallFor(name, group, waiting[group], true)...)
+			out = append(out, l.recallForQueue(name, group, waiting[group], true)...)
 		}
 	}
 	return out

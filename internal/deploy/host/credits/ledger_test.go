@@ -11,9 +11,9 @@ import (
 )
 
 // formatTransfers formats grants as "g1 +50 x" and recalls as "g2 ?3 x".
-func formatTransfers(transfers []transfer) string {
+func formatTransfers(messages []creditMessage) string {
 	var out []string
-	for _, m := range transfers {
+	for _, m := range messages {
 		if m.grant > 0 {
 			out = append(out, fmt.Sprintf("%s +%d %s", m.gateway, m.grant, m.instance))
 		}
@@ -28,40 +28,40 @@ func TestLedger_CreditHasOneOwner(t *testing.T) {
 	l := newLedger()
 	for _, step := range []struct {
 		name string
-		do   func() []transfer
+		do   func() []creditMessage
 		want string
 	}{
-		{"an instance without gateways", func() []transfer { return l.addInstance("x", "g", 10, false) }, ""},
-		{"gateways registered but not connected", func() []transfer { return l.setGateways([]string{"g1", "g2"}) }, ""},
-		{"one gateway gets all", func() []transfer { return l.connect("g1", nil) }, "g1 +10 x"},
-		{"second gateway triggers a recall of half", func() []transfer { return l.connect("g2", nil) }, "g1 ?5 x"},
-		{"returned credits go to the gateway with none", func() []transfer { return l.returnCredits("g1", "x", 5) }, "g2 +5 x"},
-		{"demand recalls idle credits", func() []transfer { return l.setDemand("g2", "g", 3) }, "g1 ?3 x"},
-		{"partial return", func() []transfer { return l.returnCredits("g1", "x", 2) }, "g2 +2 x"},
+		{"an instance without gateways", func() []creditMessage { return l.addInstance("x", "g", 10, false) }, ""},
+		{"gateways registered but not connected", func() []creditMessage { return l.setGateways([]string{"g1", "g2"}) }, ""},
+		{"one gateway gets all", func() []creditMessage { return l.connect("g1", nil) }, "g1 +10 x"},
+		{"second gateway triggers a recall of half", func() []creditMessage { return l.connect("g2", nil) }, "g1 ?5 x"},
+		{"returned credits go to the gateway with none", func() []creditMessage { return l.returnCredits("g1", "x", 5) }, "g2 +5 x"},
+		{"demand recalls idle credits", func() []creditMessage { return l.setQueueLength("g2", "g", 3) }, "g1 ?3 x"},
+		{"partial return", func() []creditMessage { return l.returnCredits("g1", "x", 2) }, "g2 +2 x"},
 		{"continued demand recalls more", l.rebalance, "g1 ?2 x"},
-		{"demand stops", func() []transfer { return l.setDemand("g2", "g", 0) }, ""},
-		{"disconnected gateway keeps its credits", func() []transfer { l.disconnect("g2"); return nil }, ""},
-		{"only connected gateways receive grants", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g1 +1 x"},
-		{"gateway reconnects with more than its share", func() []transfer { return l.connect("g2", map[string]int{"x": 7}) }, "g2 ?2 x"},
-		{"restarted gateway has no credits", func() []transfer { l.disconnect("g2"); return l.connect("g2", nil) }, "g1 +2 x, g2 +5 x"},
-		{"suspended gateway receives nothing", func() []transfer { return l.suspend("g2", "x", 5) }, "g1 +5 x"},
-		{"resumed gateway receives credits", func() []transfer { l.resume("x"); return l.returnCredits("g1", "x", 4) }, "g2 +4 x"},
-		{"retired gateway's credits are reclaimed", func() []transfer { return l.setGateways([]string{"g2"}) }, "g2 +6 x"},
-		{"withdrawn instance's credits are not granted", func() []transfer { l.withdraw("x"); return l.returnCredits("g2", "x", 10) }, ""},
+		{"demand stops", func() []creditMessage { return l.setQueueLength("g2", "g", 0) }, ""},
+		{"disconnected gateway keeps its credits", func() []creditMessage { l.disconnect("g2"); return nil }, ""},
+		{"only connected gateways receive grants", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g1 +1 x"},
+		{"gateway reconnects with more than its share", func() []creditMessage { return l.connect("g2", map[string]int{"x": 7}) }, "g2 ?2 x"},
+		{"restarted gateway has no credits", func() []creditMessage { l.disconnect("g2"); return l.connect("g2", nil) }, "g1 +2 x, g2 +5 x"},
+		{"suspended gateway receives nothing", func() []creditMessage { return l.suspendGrants("g2", "x", 5) }, "g1 +5 x"},
+		{"resumed gateway receives credits", func() []creditMessage { l.resumeGrants("x"); return l.returnCredits("g1", "x", 4) }, "g2 +4 x"},
+		{"retired gateway's credits are reclaimed", func() []creditMessage { return l.setGateways([]string{"g2"}) }, "g2 +6 x"},
+		{"withdrawn instance's credits are not granted", func() []creditMessage { l.withdraw("x"); return l.returnCredits("g2", "x", 10) }, ""},
 	} {
 		if got := formatTransfers(step.do()); got != step.want {
 			t.Fatalf("%s: %q, want %q", step.name, got, step.want)
 		}
 	}
-	if l.outstanding("x") != 0 {
-		t.Errorf("%d credits outstanding, want 0", l.outstanding("x"))
+	if l.outstandingCredits("x") != 0 {
+		t.Errorf("%d credits outstanding, want 0", l.outstandingCredits("x"))
 	}
 }
 
 // ledgerStep is a ledger operation and its expected transfers.
 type ledgerStep struct {
 	name string
-	do   func() []transfer
+	do   func() []creditMessage
 	want string
 }
 
@@ -80,12 +80,12 @@ func TestLedger_SingleCreditFollowsDemand(t *testing.T) {
 	l.connect("g1", nil)
 	l.connect("g2", nil)
 	runSteps(t, []ledgerStep{
-		{"initial grant", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 5) }, "g1 ?1 x"},
-		{"credit moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"initial grant", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 5) }, "g1 ?1 x"},
+		{"credit moves to g2", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"credit stays while g1 is idle", l.rebalance, ""},
-		{"demand moves to g1", func() []transfer { l.setDemand("g2", "g", 0); return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
-		{"credit moves to g1", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
+		{"demand moves to g1", func() []creditMessage { l.setQueueLength("g2", "g", 0); return l.setQueueLength("g1", "g", 1) }, "g2 ?1 x"},
+		{"credit moves to g1", func() []creditMessage { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
 	})
 }
 
@@ -95,14 +95,14 @@ func TestLedger_LastIdleCreditFollowsDemand(t *testing.T) {
 	l.connect("g1", nil)
 	l.connect("g2", nil)
 	runSteps(t, []ledgerStep{
-		{"each has half", func() []transfer { return l.addInstance("x", "g", 4, false) }, "g1 +2 x, g2 +2 x"},
-		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, "g1 ?1 x"},
-		{"half of the idle credits move", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"each has half", func() []creditMessage { return l.addInstance("x", "g", 4, false) }, "g1 +2 x, g2 +2 x"},
+		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, "g1 ?1 x"},
+		{"half of the idle credits move", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"last idle credit is recalled", l.rebalance, "g1 ?1 x"},
-		{"last idle credit moves", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"last idle credit moves", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"credits stay while demand continues", l.rebalance, ""},
-		{"g1 has demand", func() []transfer { return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
-		{"gateway without credits has priority", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
+		{"g1 has demand", func() []creditMessage { return l.setQueueLength("g1", "g", 1) }, "g2 ?1 x"},
+		{"gateway without credits has priority", func() []creditMessage { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
 	})
 }
 
@@ -113,16 +113,16 @@ func TestLedger_RotatesScarceCredits(t *testing.T) {
 		l.connect(g, nil)
 	}
 	runSteps(t, []ledgerStep{
-		{"one credit for three", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"g1 has demand", func() []transfer { return l.setDemand("g1", "g", 9) }, ""},
-		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
-		{"g3 has demand", func() []transfer { return l.setDemand("g3", "g", 9) }, ""},
+		{"one credit for three", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"g1 has demand", func() []creditMessage { return l.setQueueLength("g1", "g", 9) }, ""},
+		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, ""},
+		{"g3 has demand", func() []creditMessage { return l.setQueueLength("g3", "g", 9) }, ""},
 		{"rebalance recalls the credit once", l.rebalance, "g1 ?1 x"},
-		{"credit moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"credit moves to g2", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"rebalance", l.rebalance, "g2 ?1 x"},
-		{"credit moves to g3", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g3 +1 x"},
+		{"credit moves to g3", func() []creditMessage { return l.returnCredits("g2", "x", 1) }, "g3 +1 x"},
 		{"rebalance", l.rebalance, "g3 ?1 x"},
-		{"credit returns to g1", func() []transfer { return l.returnCredits("g3", "x", 1) }, "g1 +1 x"},
+		{"credit returns to g1", func() []creditMessage { return l.returnCredits("g3", "x", 1) }, "g1 +1 x"},
 	})
 }
 
@@ -131,13 +131,13 @@ func TestLedger_BalancesAcrossGroup(t *testing.T) {
 	l.setGateways([]string{"g1", "g2"})
 	l.connect("g1", nil)
 	l.connect("g2", nil)
-	l.setDemand("g1", "g", 9)
+	l.setQueueLength("g1", "g", 9)
 	runSteps(t, []ledgerStep{
-		{"first instance goes to g1", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"second instance goes to g1", func() []transfer { return l.addInstance("y", "g", 1, false) }, "g1 +1 y"},
-		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
+		{"first instance goes to g1", func() []creditMessage { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"second instance goes to g1", func() []creditMessage { return l.addInstance("y", "g", 1, false) }, "g1 +1 y"},
+		{"g2 has demand", func() []creditMessage { return l.setQueueLength("g2", "g", 9) }, ""},
 		{"half is recalled", l.rebalance, "g1 ?1 x"},
-		{"half moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"half moves to g2", func() []creditMessage { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
 		{"allocation is stable", l.rebalance, ""},
 	})
 }
@@ -179,8 +179,8 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 		sizes := map[string]int{}               // concurrency by instance
 		names := []string{"g1", "g2", "g3"}
 		known := []string{}
-		deliver := func(transfers []transfer) {
-			for _, m := range transfers {
+		deliver := func(messages []creditMessage) {
+			for _, m := range messages {
 				if m.grant > 0 && !up[m.gateway] {
 					t.Fatalf("granted to %s, whose stream is down", m.gateway)
 				}
@@ -237,7 +237,7 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 			},
 			"demand": func(*rapid.T) {
 				g := pick(names, "gateway")
-				deliver(l.setDemand(g, pick([]string{"a", "b"}, "group"), rapid.IntRange(0, 5).Draw(t, "waiting")))
+				deliver(l.setQueueLength(g, pick([]string{"a", "b"}, "group"), rapid.IntRange(0, 5).Draw(t, "waiting")))
 			},
 			"rebalance": func(*rapid.T) { deliver(l.rebalance()) },
 			"withdraw": func(*rapid.T) {
@@ -246,9 +246,9 @@ func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 				}
 			},
 			"": func(*rapid.T) {
-				for id, p := range l.pools {
-					if p.outstanding()+p.free() != sizes[id] || p.free() < 0 {
-						t.Fatalf("instance %s: %d outstanding and %d free of %d", id, p.outstanding(), p.free(), sizes[id])
+				for id, p := range l.instances {
+					if p.totalOwned()+p.free() != sizes[id] || p.free() < 0 {
+						t.Fatalf("instance %s: %d outstanding and %d free of %d", id, p.totalOwned(), p.free(), sizes[id])
 					}
 					actual := 0
 					for g := range balances {
@@ -276,8 +276,8 @@ func TestLedger_NoInstanceStarves(t *testing.T) {
 		for _, g := range gateways {
 			owned[g] = map[string]int{}
 		}
-		apply := func(transfers []transfer) {
-			for _, m := range transfers {
+		apply := func(messages []creditMessage) {
+			for _, m := range messages {
 				owned[m.gateway][m.instance] += m.grant
 			}
 		}
@@ -298,9 +298,9 @@ func TestLedger_NoInstanceStarves(t *testing.T) {
 				apply(l.returnCredits(g, x, n))
 			case 3:
 				owned[g][x] = 0
-				apply(l.suspend(g, x, n))
+				apply(l.suspendGrants(g, x, n))
 			case 4:
-				apply(l.setDemand(g, "g", rapid.IntRange(0, 9).Draw(t, "waiting")))
+				apply(l.setQueueLength(g, "g", rapid.IntRange(0, 9).Draw(t, "waiting")))
 			case 5:
 				owned[g] = map[string]int{} // the gateway restarts
 				l.disconnect(g)
@@ -312,11 +312,11 @@ func TestLedger_NoInstanceStarves(t *testing.T) {
 			apply(l.connect(g, owned[g]))
 		}
 		for _, x := range instances {
-			apply(l.resume(x))
+			apply(l.resumeGrants(x))
 		}
 		for _, x := range instances {
-			if len(l.pools[x].owned) == 0 {
-				t.Fatalf("no gateway has a credit for %s: %s", x, fmt.Sprintf("%+v", *l.pools[x]))
+			if len(l.instances[x].owned) == 0 {
+				t.Fatalf("no gateway has a credit for %s: %s", x, fmt.Sprintf("%+v", *l.instances[x]))
 			}
 		}
 	})

@@ -15,9 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// link maintains the stream on which the host shares instance capacity with one gateway. It
-// reconnects until the gateway is removed. A disconnected gateway keeps the capacity it was given.
-type link struct {
+// gatewayLink is the host's connection to one gateway. It reconnects until the gateway is removed.
+type gatewayLink struct {
 	name, addr string
 	out        *outbox
 	cancel     context.CancelFunc
@@ -25,25 +24,26 @@ type link struct {
 	outage     logthrottle.Throttle
 }
 
+// creditStream is the gRPC stream on which the host grants credits and a gateway returns them.
 type creditStream = grpc.BidiStreamingClient[pb.ExchangeRequest, pb.ExchangeResponse]
 
-// newLink starts connecting to a gateway in the background. Call the link's cancel function to stop.
-func (b *Broker) newLink(name, addr string) *link {
+// startLink starts connecting to a gateway in the background. Call the link's cancel function to stop.
+func (b *Broker) startLink(name, addr string) *gatewayLink {
 	ctx, cancel := context.WithCancel(b.ctx)
-	l := &link{name: name, addr: addr, out: newOutbox(), cancel: cancel, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
+	l := &gatewayLink{name: name, addr: addr, out: newOutbox(), cancel: cancel, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
 	b.workers.Go(func() { b.runLink(ctx, l) })
 	return l
 }
 
 // runLink keeps a stream open to the link's gateway, reconnecting until ctx is done.
-func (b *Broker) runLink(ctx context.Context, l *link) {
+func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 	defer l.cancel()
 	for ctx.Err() == nil {
 		err := b.runStream(ctx, l)
 		if ctx.Err() != nil {
 			return
 		}
-		if now := time.Now(); l.outage.Failed(now) {
+		if now := time.Now(); l.outage.RecordFailure(now) {
 			b.log.Warn("gateway is unreachable; its share of request capacity stays reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial))
@@ -51,7 +51,7 @@ func (b *Broker) runLink(ctx context.Context, l *link) {
 }
 
 // runStream connects to a gateway and serves the stream until it closes.
-func (b *Broker) runStream(ctx context.Context, l *link) error {
+func (b *Broker) runStream(ctx context.Context, l *gatewayLink) error {
 	conn, err := grpc.NewClient(l.addr, b.cfg.Dial(l.name)...)
 	if err != nil {
 		return fmt.Errorf("cannot dial gateway %q: %w", l.name, err)
@@ -66,7 +66,7 @@ func (b *Broker) runStream(ctx context.Context, l *link) error {
 	if err := stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: b.cfg.Hello}}); err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("cannot send the handshake to gateway %q: %w", l.name, err)
 	}
-	timeout := time.AfterFunc(welcomeTimeout, cancel)
+	timeout := time.AfterFunc(handshakeTimeout, cancel)
 	first, err := stream.Recv()
 	timeout.Stop()
 	if err != nil {
@@ -87,7 +87,7 @@ func (b *Broker) runStream(ctx context.Context, l *link) error {
 	defer b.handleDisconnect(l)
 	sent := make(chan error, 1)
 	b.workers.Go(func() {
-		sent <- sendAll(ctx, l.out, stream)
+		sent <- sendLoop(ctx, l.out, stream)
 		cancel()
 	})
 	err = b.receive(l, stream)
@@ -98,8 +98,8 @@ func (b *Broker) runStream(ctx context.Context, l *link) error {
 	return err
 }
 
-// sendAll sends the outbox's messages and a heartbeat every second. It is the stream's only sender.
-func sendAll(ctx context.Context, out *outbox, stream creditStream) error {
+// sendLoop sends the outbox's messages and a heartbeat every second. It is the stream's only sender.
+func sendLoop(ctx context.Context, out *outbox, stream creditStream) error {
 	heartbeat := time.NewTicker(time.Second)
 	defer heartbeat.Stop()
 	for {
@@ -124,10 +124,10 @@ func sendAll(ctx context.Context, out *outbox, stream creditStream) error {
 	}
 }
 
-// handleWelcome records the capacity that a newly connected gateway says it holds, and tells it which
-// instances are available, draining or exited. If peer, the gateway's local process, is not nil, it
-// is watched for exit. The result is false if the link has been removed.
-func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handle) bool {
+// handleWelcome applies a gateway's handshake response and queues the state of all offered instances
+// for it. gatewayProc is nil unless the gateway runs on this machine. It returns false if the link
+// has been removed.
+func (b *Broker) handleWelcome(l *gatewayLink, w *pb.CreditWelcome, gatewayProc *process.Handle) bool {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -139,34 +139,34 @@ func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handl
 		balances[h.GetInstance()] += int(h.GetCredits())
 	}
 	l.connected = true
-	b.watchGatewayLocked(l.name, peer)
+	b.watchGatewayLocked(l.name, gatewayProc)
 	l.out.reset(true)
-	transfers := b.ledger.connect(l.name, balances)
-	for _, in := range b.instances {
-		if !in.offered {
+	messages := b.ledger.connect(l.name, balances)
+	for _, inst := range b.instances {
+		if !inst.offered {
 			continue
 		}
-		l.out.offer(in, 0)
-		if in.retiring {
-			delete(in.withdrawn, l.name)
-			l.out.terminate(in.ID, in.Drain)
+		l.out.queueOffer(inst, 0)
+		if inst.withdrawing {
+			delete(inst.withdrawalAcks, l.name)
+			l.out.queueWithdrawal(inst.ID, inst.Drain)
 		}
 	}
 	for id := range balances {
 		if b.instances[id] == nil {
-			l.out.exited(id)
+			l.out.queueExitNotice(id)
 		}
 	}
 	for id := range b.exits {
-		l.out.exited(id)
+		l.out.queueExitNotice(id)
 	}
-	b.sendLocked(transfers)
-	l.out.synced()
-	b.log.Info("connected to gateway", "gateway", l.name, "session", w.GetSession(), "disconnected_for", l.outage.Recovered(time.Now()).Round(time.Millisecond))
+	b.sendLocked(messages)
+	l.out.queueSynced()
+	b.log.Info("connected to gateway", "gateway", l.name, "session", w.GetSession(), "disconnected_for", l.outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	return true
 }
 
-func (b *Broker) handleDisconnect(l *link) {
+func (b *Broker) handleDisconnect(l *gatewayLink) {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -178,7 +178,7 @@ func (b *Broker) handleDisconnect(l *link) {
 }
 
 // receive handles a gateway's messages until the stream closes.
-func (b *Broker) receive(l *link, stream creditStream) error {
+func (b *Broker) receive(l *gatewayLink, stream creditStream) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
@@ -193,7 +193,7 @@ func (b *Broker) receive(l *link, stream creditStream) error {
 }
 
 // handleMessage applies a message from a gateway, unless the link has been replaced.
-func (b *Broker) handleMessage(l *link, m *pb.ExchangeResponse) {
+func (b *Broker) handleMessage(l *gatewayLink, m *pb.ExchangeResponse) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.links[l.name] != l {
@@ -205,21 +205,21 @@ func (b *Broker) handleMessage(l *link, m *pb.ExchangeResponse) {
 		id = m.GetReturned().GetInstance()
 		b.sendLocked(b.ledger.returnCredits(l.name, id, int(m.GetReturned().GetCredits())))
 	case m.GetDemand() != nil:
-		b.sendLocked(b.ledger.setDemand(l.name, m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting())))
+		b.sendLocked(b.ledger.setQueueLength(l.name, m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting())))
 	case m.GetWithdrawn() != nil:
 		id = m.GetWithdrawn().GetInstance()
-		if in := b.instances[id]; in != nil && in.retiring {
-			in.withdrawn[l.name] = true
+		if inst := b.instances[id]; inst != nil && inst.withdrawing {
+			inst.withdrawalAcks[l.name] = true
 		}
 	case m.GetRefused() != nil:
 		id = m.GetRefused().GetInstance()
 		b.log.Warn("instance refused a connection from a gateway", "gateway", l.name, "instance", id, "reason", m.GetRefused().GetReason())
-		b.sendLocked(b.ledger.suspend(l.name, id, int(m.GetRefused().GetCredits())))
-		if in := b.instances[id]; in != nil {
-			in.Recheck()
+		b.sendLocked(b.ledger.suspendGrants(l.name, id, int(m.GetRefused().GetCredits())))
+		if inst := b.instances[id]; inst != nil {
+			inst.Recheck()
 		}
 	}
-	if in := b.instances[id]; in != nil && in.retiring {
+	if inst := b.instances[id]; inst != nil && inst.withdrawing {
 		b.changed.Notify()
 	}
 }

@@ -14,15 +14,15 @@ type outbox struct {
 	mu      sync.Mutex
 	open    bool                      // updates are dropped while there is no stream
 	order   []string                  // keys of pending, oldest first
-	pending map[string]*pendingUpdate // keyed by instance ID; "" is the Synced message
+	pending map[string]*pendingUpdate // by instance ID; the key "" marks the end of the initial state
 	ready   chan struct{}             // signaled when an update is queued
 }
 
 // pendingUpdate combines the unsent updates for one instance.
 type pendingUpdate struct {
-	in        *instance     // set if the instance is to be announced
-	grant     int           // additional concurrent requests that the gateway may send
-	recall    int           // capacity, in concurrent requests, to ask it to return
+	offer     *instance     // the instance to announce to the gateway, or nil
+	grant     int           // credits to give the gateway
+	recall    int           // credits that the gateway should return
 	terminate bool          // the gateway must stop using the instance
 	drain     time.Duration // time allowed for requests in flight
 	exited    bool
@@ -33,15 +33,15 @@ func newOutbox() *outbox {
 }
 
 // reset discards all entries when a stream opens or closes. Each new stream gets the full state.
-func (o *outbox) reset(open bool) {
+func (o *outbox) reset(streamOpen bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.open, o.order = open, nil
+	o.open, o.order = streamOpen, nil
 	clear(o.pending)
 }
 
-// put calls change on the instance's queued update, creating the update if needed.
-func (o *outbox) put(instance string, change func(*pendingUpdate)) {
+// queueUpdate calls modify on the instance's pending update, creating the update if needed.
+func (o *outbox) queueUpdate(instance string, modify func(*pendingUpdate)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.open {
@@ -53,32 +53,31 @@ func (o *outbox) put(instance string, change func(*pendingUpdate)) {
 		o.pending[instance] = d
 		o.order = append(o.order, instance)
 	}
-	change(d)
+	modify(d)
 	notify.Signal(o.ready)
 }
 
-// offer queues an announcement of the instance. grant is the number of concurrent requests to add to
-// the gateway's allowance.
-func (o *outbox) offer(in *instance, grant int) {
-	o.put(in.ID, func(d *pendingUpdate) { d.in, d.grant = in, d.grant+grant })
+// queueOffer queues a message that announces the instance and grants credits for it.
+func (o *outbox) queueOffer(inst *instance, credits int) {
+	o.queueUpdate(inst.ID, func(d *pendingUpdate) { d.offer, d.grant = inst, d.grant+credits })
 }
 
-// recall queues a message asking the gateway to give back capacity for n concurrent requests.
-func (o *outbox) recall(instance string, n int) {
-	o.put(instance, func(d *pendingUpdate) { d.recall += n })
+// queueRecall queues a message that asks the gateway to return n of the instance's credits.
+func (o *outbox) queueRecall(instance string, n int) {
+	o.queueUpdate(instance, func(d *pendingUpdate) { d.recall += n })
 }
 
-// terminate queues a request to stop using the instance and finish its requests within drain.
-func (o *outbox) terminate(instance string, drain time.Duration) {
-	o.put(instance, func(d *pendingUpdate) { d.terminate, d.drain = true, drain })
+// queueWithdrawal queues a message that asks the gateway to stop using the instance.
+func (o *outbox) queueWithdrawal(instance string, drainTimeout time.Duration) {
+	o.queueUpdate(instance, func(d *pendingUpdate) { d.terminate, d.drain = true, drainTimeout })
 }
 
-func (o *outbox) exited(instance string) {
-	o.put(instance, func(d *pendingUpdate) { d.exited = true })
+func (o *outbox) queueExitNotice(instance string) {
+	o.queueUpdate(instance, func(d *pendingUpdate) { d.exited = true })
 }
 
-// synced queues the message that marks the end of the initial state on a new stream.
-func (o *outbox) synced() { o.put("", func(*pendingUpdate) {}) }
+// queueSynced queues the message that marks the end of the initial state on a new stream.
+func (o *outbox) queueSynced() { o.queueUpdate("", func(*pendingUpdate) {}) }
 
 // pop removes the oldest entry and returns its messages, or nil if the outbox is empty.
 func (o *outbox) pop() []*pb.ExchangeRequest {
@@ -103,11 +102,11 @@ func (d *pendingUpdate) messages(id string) []*pb.ExchangeRequest {
 		return []*pb.ExchangeRequest{{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: id}}}}
 	}
 	var out []*pb.ExchangeRequest
-	if d.in != nil {
-		a := d.in.Assignment
+	if d.offer != nil {
+		a := d.offer.Assignment
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
 			Instance: id, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
-			Address: d.in.Addr.String(), Grant: int32(d.grant), Slot: a.Slot, AssignmentToken: d.in.Token(),
+			Address: d.offer.Addr.String(), Grant: int32(d.grant), Slot: a.Slot, AssignmentToken: d.offer.Token(),
 		}}})
 	}
 	if d.terminate {

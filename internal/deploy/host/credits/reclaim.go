@@ -22,30 +22,30 @@ const (
 )
 
 // watchGatewayLocked watches a gateway's process for exit, replacing any earlier watch.
-func (b *Broker) watchGatewayLocked(name string, p *process.Handle) {
-	b.unwatchGatewayLocked(name)
+func (b *Broker) watchGatewayLocked(gateway string, p *process.Handle) {
+	b.unwatchGatewayLocked(gateway)
 	if p == nil {
 		return
 	}
-	b.processes[name] = p
-	b.workers.Go(func() { b.reclaimAfterExit(name, p) })
+	b.processes[gateway] = p
+	b.workers.Go(func() { b.reclaimAfterExit(gateway, p) })
 }
 
-func (b *Broker) unwatchGatewayLocked(name string) {
-	if old := b.processes[name]; old != nil {
+func (b *Broker) unwatchGatewayLocked(gateway string) {
+	if old := b.processes[gateway]; old != nil {
 		old.Close()
-		delete(b.processes, name)
+		delete(b.processes, gateway)
 	}
 }
 
-// reclaimAfterExit waits for a gateway's process to exit, then frees the instance capacity it held.
-func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
+// reclaimAfterExit waits for a gateway's process to exit, then takes back the gateway's credits.
+func (b *Broker) reclaimAfterExit(gateway string, p *process.Handle) {
 	if !p.Wait(b.ctx) {
 		return // the watch was replaced, or the host is stopping
 	}
-	b.log.Warn("gateway process exited; releasing its share of request capacity", "gateway", name)
+	b.log.Warn("gateway process exited; releasing its share of request capacity", "gateway", gateway)
 	backoff := retry.Backoff{Initial: initialReclaimDelay, Max: maxReclaimDelay}
-	for b.reclaim(name, p) {
+	for b.tryReclaim(gateway, p) {
 		if !backoff.Sleep(b.ctx) {
 			return
 		}
@@ -53,11 +53,11 @@ func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
 	p.Close()
 }
 
-// reclaim frees the capacity that an exited gateway held. It skips instances with half-closed
-// connections, which may still be serving its requests, and reports whether another call is needed.
-func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
+// tryReclaim takes back an exited gateway's credits. It skips instances that may still be serving the
+// gateway's requests, and then sets needsRetry.
+func (b *Broker) tryReclaim(gateway string, p *process.Handle) (needsRetry bool) {
 	open := map[string]bool{} // keyed by instance ID
-	for id, addr := range b.instancesToReclaim(name, p) {
+	for id, addr := range b.disconnectExitedGateway(gateway, p) {
 		open[id] = process.HasHalfClosedConnection(addr)
 	}
 	if slices.Contains(slices.Collect(maps.Values(open)), false) {
@@ -65,33 +65,33 @@ func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.processes[name] != p {
+	if b.processes[gateway] != p {
 		return false
 	}
 	for id, busy := range open {
 		if busy {
-			b.log.Debug("cannot reclaim credits yet", "gateway", name, "instance", id, "reason", "half-closed-connection")
-			more = true
+			b.log.Debug("cannot reclaim credits yet", "gateway", gateway, "instance", id, "reason", "half-closed-connection")
+			needsRetry = true
 			continue
 		}
-		b.sendLocked(b.ledger.reclaim(name, id))
+		b.sendLocked(b.ledger.reclaim(gateway, id))
 	}
-	return more
+	return needsRetry
 }
 
-// instancesToReclaim marks the named gateway, whose process p has exited, as disconnected. It returns
-// the addresses of the instances whose capacity it may still hold, by instance ID.
-func (b *Broker) instancesToReclaim(name string, p *process.Handle) map[string]netip.AddrPort {
+// disconnectExitedGateway marks a gateway as disconnected after its process has exited. It returns
+// the addresses of the instances for which the gateway may hold credits, by instance ID.
+func (b *Broker) disconnectExitedGateway(gateway string, p *process.Handle) map[string]netip.AddrPort {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.processes[name] != p {
+	if b.processes[gateway] != p {
 		return nil
 	}
-	b.ledger.disconnect(name)
+	b.ledger.disconnect(gateway)
 	out := map[string]netip.AddrPort{}
-	for id, in := range b.instances {
-		if b.ledger.mayOwn(name, id) {
-			out[id] = in.Addr
+	for id, inst := range b.instances {
+		if b.ledger.mayOwnCredits(gateway, id) {
+			out[id] = inst.Addr
 		}
 	}
 	return out

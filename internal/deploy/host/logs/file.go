@@ -21,15 +21,15 @@ type File struct {
 	Path    string
 	MaxSize int64
 
-	mu      sync.Mutex
-	gen     int   // rotations so far
-	skipped int64 // leading bytes that the last rotation discarded
+	mu        sync.Mutex
+	rotations int
+	skipped   int64 // leading bytes that the last rotation discarded
 }
 
 // position is a read offset in a File. It remains valid across rotations.
 type position struct {
-	gen int   // number of rotations before the read
-	off int64 // bytes from the start of the file
+	rotations int   // number of rotations before the read
+	off       int64 // bytes from the start of the file
 }
 
 func (l *File) rotatedPath() string { return l.Path + ".1" }
@@ -65,13 +65,13 @@ func (l *File) Rotate() error {
 	if err := os.Truncate(l.Path, 0); err != nil {
 		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	l.gen++
+	l.rotations++
 	l.skipped = cut
 	return nil
 }
 
-// Inherit moves the previous process's log, with exitStatus appended, into this log as its older
-// (rotated) file. The logs of a crash-looping instance thus show why it last failed.
+// Inherit makes the previous process's log the rotated file of this log, and appends exitStatus to
+// it. The logs of a crash-looping instance thus show why it last failed.
 func (l *File) Inherit(previous *File, exitStatus string) error {
 	previous.mu.Lock()
 	defer previous.mu.Unlock()
@@ -102,27 +102,27 @@ func (l *File) Inherit(previous *File, exitStatus string) error {
 // discard empties the log, whose current file has size bytes. Readers resume with new output.
 func (l *File) discard(size int64) error {
 	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(l.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())), os.Truncate(l.Path, 0))
-	l.gen++
+	l.rotations++
 	l.skipped = size
 	return err
 }
 
-// read reads into buf from m, and returns the byte count and the next position. The count is zero at
-// the end of the log. Output that has been rotated away is skipped.
-func (l *File) read(m position, buf []byte) (int, position, error) {
+// read fills buf starting at pos, and returns the byte count and the next position. The count is zero
+// at the end of the log. Output that has been rotated away is skipped.
+func (l *File) read(pos position, buf []byte) (int, position, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if m.gen == l.gen-1 {
-		n, err := readAt(l.rotatedPath(), max(m.off-l.skipped, 0), buf)
+	if pos.rotations == l.rotations-1 {
+		n, err := readAt(l.rotatedPath(), max(pos.off-l.skipped, 0), buf)
 		if n > 0 || err != nil {
-			return n, position{m.gen, max(m.off, l.skipped) + int64(n)}, err
+			return n, position{pos.rotations, max(pos.off, l.skipped) + int64(n)}, err
 		}
 	}
-	if m.gen != l.gen {
-		m = position{gen: l.gen}
+	if pos.rotations != l.rotations {
+		pos = position{rotations: l.rotations}
 	}
-	n, err := readAt(l.Path, m.off, buf)
-	return n, position{m.gen, m.off + int64(n)}, err
+	n, err := readAt(l.Path, pos.off, buf)
+	return n, position{pos.rotations, pos.off + int64(n)}, err
 }
 
 func readAt(path string, off int64, buf []byte) (int, error) {
@@ -149,7 +149,7 @@ func (l *File) tail(n int) ([][]byte, position, error) {
 		return nil, position{}, err
 	}
 	end := bytes.LastIndexByte(data, '\n') + 1
-	m := position{l.gen, size - int64(len(data)-end)}
+	m := position{l.rotations, size - int64(len(data)-end)}
 	if bytes.Count(data, []byte{'\n'}) < n && size <= maxTailBytes {
 		previous, _, err := readEnd(l.rotatedPath(), maxTailBytes)
 		if err != nil {

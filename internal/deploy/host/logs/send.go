@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	followInterval = 100 * time.Millisecond
-	defaultTail    = 100
-	maxLineLength  = 64 << 10 // longer lines are split
-	linesPerSend   = 256
+	followInterval   = 100 * time.Millisecond
+	defaultTailLines = 100
+	maxLineLength    = 64 << 10 // longer lines are split
+	linesPerSend     = 256
 )
 
-// Source is the log of one instance.
-type Source struct {
+// InstanceLog is the log of one instance.
+type InstanceLog struct {
 	ID, Service, Revision, RevisionUID string
 	Token                              string // signed proof that this host may run the instance
 	File                               *File
@@ -29,14 +29,14 @@ type Source struct {
 
 // Sender answers the control plane's log requests.
 type Sender struct {
-	// Current returns a new map with the logs of the host's instances, by instance ID.
-	Current  func() map[string]Source
-	Retained Retained
+	// CurrentLogs returns a new map with the logs of the host's instances, by instance ID.
+	CurrentLogs func() map[string]InstanceLog
+	Archive     ArchiveDir // logs of removed instances of failed revisions
 }
 
 // reader tracks a request's progress through one instance's log.
 type reader struct {
-	in      Source
+	log     InstanceLog
 	pos     position
 	partial []byte // an unterminated line
 }
@@ -50,7 +50,7 @@ func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, re
 	}
 	readers := map[string]*reader{} // keyed by instance ID
 	for {
-		lines, err := s.newLines(req, readers)
+		lines, err := s.unreadLines(req, readers)
 		msg := &pb.SendLogRequest{Id: req.GetId()}
 		if err != nil {
 			msg.Error = err.Error()
@@ -76,20 +76,20 @@ func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, re
 	}
 }
 
-// newLines returns the unread lines of all instances that match the request. The first logs found are
-// read from their tail, and logs that appear later from the start.
-func (s Sender) newLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.LogLine, error) {
+// unreadLines returns the new lines of all logs that req selects, and advances readers, which is
+// keyed by instance ID. If readers is empty, it starts from each log's last lines.
+func (s Sender) unreadLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.LogLine, error) {
 	first := len(readers) == 0
 	var out []*pb.LogLine
-	sources, err := s.logSources(req)
+	sources, err := s.matchingLogs(req)
 	if err != nil {
 		return nil, err
 	}
-	for _, in := range sources {
-		r := readers[in.ID]
+	for _, log := range sources {
+		r := readers[log.ID]
 		if r == nil {
-			r = &reader{in: in}
-			readers[in.ID] = r
+			r = &reader{log: log}
+			readers[log.ID] = r
 			if first {
 				lines, err := r.readTail(req)
 				if err != nil {
@@ -98,7 +98,7 @@ func (s Sender) newLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.
 				out = append(out, lines...)
 			}
 		}
-		r.in = in // the token may have been renewed
+		r.log = log // the token may have been renewed
 		lines, err := r.readLines(!req.GetFollow())
 		if err != nil {
 			return nil, err
@@ -108,35 +108,35 @@ func (s Sender) newLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.
 	return out, nil
 }
 
-// logSources returns the matching logs of current instances and of failed past ones, oldest first.
-func (s Sender) logSources(req *pb.LogRequest) ([]Source, error) {
-	all := s.Current()
+// matchingLogs returns the current and archived logs that req selects, oldest first.
+func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
+	all := s.CurrentLogs()
 	if len(req.GetRetained()) > 0 {
-		retained, err := s.Retained.list()
+		retained, err := s.Archive.list()
 		if err != nil {
 			return nil, fmt.Errorf("cannot list retained logs: %w", err)
 		}
-		for _, in := range retained {
-			if slices.Contains(req.GetRetained(), in.RevisionUID) {
-				all[in.ID] = in
+		for _, log := range retained {
+			if slices.Contains(req.GetRetained(), log.RevisionUID) {
+				all[log.ID] = log
 			}
 		}
 	}
-	var out []Source
-	for id, in := range all {
-		if in.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
-			(req.GetRevision() == "" || req.GetRevision() == in.Revision) {
-			out = append(out, in)
+	var out []InstanceLog
+	for id, log := range all {
+		if log.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
+			(req.GetRevision() == "" || req.GetRevision() == log.Revision) {
+			out = append(out, log)
 		}
 	}
-	slices.SortFunc(out, func(a, b Source) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(out, func(a, b InstanceLog) int { return strings.Compare(a.ID, b.ID) })
 	return out, nil
 }
 
 func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
-	lines, at, err := r.in.File.tail(cmp.Or(int(req.GetTailLines()), defaultTail))
+	lines, at, err := r.log.File.tail(cmp.Or(int(req.GetTailLines()), defaultTailLines))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.in.ID, err)
+		return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.log.ID, err)
 	}
 	r.pos = at
 	var out []*pb.LogLine
@@ -148,8 +148,8 @@ func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
 
 func (r *reader) newLogLine(text []byte) *pb.LogLine {
 	return &pb.LogLine{
-		Instance: r.in.ID, Revision: r.in.Revision, Text: bytes.Clone(text),
-		AssignmentToken: r.in.Token,
+		Instance: r.log.ID, Revision: r.log.Revision, Text: bytes.Clone(text),
+		AssignmentToken: r.log.Token,
 	}
 }
 
@@ -158,9 +158,9 @@ func (r *reader) readLines(flush bool) ([]*pb.LogLine, error) {
 	var out []*pb.LogLine
 	buf := make([]byte, 64<<10)
 	for range 16 { // bounded, so that one log cannot starve the others
-		n, at, err := r.in.File.read(r.pos, buf)
+		n, at, err := r.log.File.read(r.pos, buf)
 		if err != nil {
-			return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.in.ID, err)
+			return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.log.ID, err)
 		}
 		if n == 0 {
 			break

@@ -71,13 +71,13 @@ func (p *Registry) Claim(instance string) (int, error) {
 	return 0, errcode.New(errcode.Exhausted, "", "cannot allocate a port for instance %s: ports %d-%d are all in use or recently released", instance, p.First, p.Last)
 }
 
-func (p *Registry) tryClaim(port int, instance string) (bool, error) {
+func (p *Registry) tryClaim(port int, instanceID string) (bool, error) {
 	claimed := false
-	err := p.edit(port, func(e *portEntry) bool {
+	err := p.updateEntry(port, func(e *portEntry) bool {
 		if !p.isFree(*e) || !canBind(port) {
 			return false
 		}
-		*e, claimed = portEntry{Holder: p.Owner, Instance: instance}, true
+		*e, claimed = portEntry{Holder: p.Owner, Instance: instanceID}, true
 		return true
 	})
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, fsutil.ErrLocked) || errors.Is(err, unix.ELOOP) {
@@ -106,12 +106,12 @@ func canBind(port int) bool {
 
 // Release makes the port available ReuseDelay after the exit time. It does nothing if the instance no
 // longer owns the port.
-func (p *Registry) Release(port int, instance string, exited time.Time) error {
-	err := p.edit(port, func(e *portEntry) bool {
+func (p *Registry) Release(port int, instance string, exitTime time.Time) error {
+	err := p.updateEntry(port, func(e *portEntry) bool {
 		if e.Holder != p.Owner || e.Instance != instance || !e.Until.IsZero() {
 			return false
 		}
-		e.Until = exited.Add(p.ReuseDelay)
+		e.Until = exitTime.Add(p.ReuseDelay)
 		return true
 	})
 	if err != nil {
@@ -120,9 +120,9 @@ func (p *Registry) Release(port int, instance string, exited time.Time) error {
 	return nil
 }
 
-// ReleaseUnknown releases this host's ports whose instances are not in known. Such claims remain if
-// the host crashes while starting an instance.
-func (p *Registry) ReleaseUnknown(known map[string]bool) error {
+// ReleaseUnknown releases this host's ports whose instances are not in knownIDs. Such claims remain
+// if the host crashes while starting an instance.
+func (p *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
 		return fmt.Errorf("cannot read the machine's port registry: %w", err)
@@ -134,7 +134,7 @@ func (p *Registry) ReleaseUnknown(known map[string]bool) error {
 		}
 		b, err := os.ReadFile(filepath.Join(p.Dir, d.Name()))
 		var e portEntry
-		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != p.Owner || known[e.Instance] {
+		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != p.Owner || knownIDs[e.Instance] {
 			continue
 		}
 		if err := p.Release(port, e.Instance, p.Now()); err != nil {
@@ -144,8 +144,8 @@ func (p *Registry) ReleaseUnknown(known map[string]bool) error {
 	return nil
 }
 
-// edit locks a port's entry, calls change, and writes the entry if change returns true.
-func (p *Registry) edit(port int, change func(*portEntry) bool) error {
+// updateEntry locks a port's entry, calls modify, and writes the entry if modify returns true.
+func (p *Registry) updateEntry(port int, modify func(*portEntry) bool) error {
 	name := filepath.Join(p.Dir, strconv.Itoa(port))
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o644)
 	if err != nil {
@@ -161,7 +161,7 @@ func (p *Registry) edit(port int, change func(*portEntry) bool) error {
 	}
 	var e portEntry
 	_ = json.Unmarshal(b, &e) // treat a corrupt entry as free; the bind check still applies
-	if !change(&e) {
+	if !modify(&e) {
 		return nil
 	}
 	if b, err = json.Marshal(e); err != nil {
@@ -217,7 +217,7 @@ func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 	}
 	// The entry is locked briefly while it is released, or inspected by another host.
 	for wait := time.Millisecond; ; wait *= 2 {
-		err := p.edit(int(addr.Port()), transfer)
+		err := p.updateEntry(int(addr.Port()), transfer)
 		if !errors.Is(err, fsutil.ErrLocked) || wait > time.Second {
 			return errors.Join(err, unavailable)
 		}

@@ -12,28 +12,28 @@ import (
 
 // Handle refers to a process by pidfd, which is safe against PID reuse.
 type Handle struct {
-	pid   int
-	start uint64
-	file  *os.File // the pidfd
+	pid       int
+	startTime uint64
+	file      *os.File // the pidfd
 }
 
-// openHandle opens a process. If start is nonzero and the process has a different start time or is a
-// zombie, it returns os.ErrNotExist.
-func openHandle(pid int, start uint64) (*Handle, error) {
+// openHandle opens a pidfd for a process. A nonzero startTime guards against PID reuse: the call
+// fails with os.ErrNotExist if the process is a zombie or started at another time.
+func openHandle(pid int, startTime uint64) (*Handle, error) {
 	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
-	h := &Handle{pid: pid, start: start, file: os.NewFile(uintptr(fd), "pidfd")}
+	h := &Handle{pid: pid, startTime: startTime, file: os.NewFile(uintptr(fd), "pidfd")}
 	p, err := Stat(pid) // after opening the pidfd, to detect PID reuse
-	if err == nil && (start != 0 && p.Start != start || p.Exited() && start != 0) {
+	if err == nil && (startTime != 0 && p.Start != startTime || p.Exited() && startTime != 0) {
 		err = os.ErrNotExist
 	}
 	if err != nil {
 		h.Close()
 		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
-	h.start = p.Start
+	h.startTime = p.Start
 	return h, nil
 }
 

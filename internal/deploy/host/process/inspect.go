@@ -13,96 +13,96 @@ import (
 
 // SocketState describes whether an instance is listening on its assigned address.
 type SocketState struct {
-	Detail  string // why the instance cannot serve; may be empty unless Inspect had deep set
-	Unknown bool   // the machine's sockets could not be listed
-	Stopped bool   // the listening process is stopped, although its socket accepts connections
+	Detail    string // why the instance cannot serve; may be empty if no diagnosis was requested
+	Unknown   bool   // the machine's sockets could not be listed
+	Suspended bool   // the listening process is paused by SIGSTOP or a debugger
 
-	socket *ownSocket
+	socket *instanceSocket
 }
 
-// Listening reports whether a process in the instance's session listens on its address.
+// Listening reports whether one of the instance's processes listens on the assigned address.
 func (s SocketState) Listening() bool { return s.socket != nil }
 
-// Inspect checks whether the instance listens on addr. A deep check costs more, and also finds out
-// what it listens on instead. Calls on one Tree must not overlap.
-func (t *Tree) Inspect(addr netip.AddrPort, deep bool) SocketState {
+// CheckListening checks whether the instance listens on addr. With diagnose, it runs a slower search
+// to explain a failure. Calls on one Tree must not overlap.
+func (t *Tree) CheckListening(addr netip.AddrPort, diagnose bool) SocketState {
 	s := SocketState{socket: t.socket}
 	if s.socket == nil || !s.socket.isOpen() {
-		s = t.findSocket(addr, deep)
+		s = t.findSocket(addr, diagnose)
 	}
 	if t.socket = s.socket; s.socket == nil {
 		return s
 	}
-	pid, _ := strconv.Atoi(strings.Split(s.socket.link, "/")[2]) // the link is /proc/PID/fd/N
+	pid, _ := strconv.Atoi(strings.Split(s.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
 	if p, err := Stat(pid); err != nil || p.State != 'T' && p.State != 't' {
-		t.stoppedChecks = 0
-	} else if t.stoppedChecks++; t.stoppedChecks > 1 { // profilers stop a process briefly
-		s.Stopped = true
+		t.suspendedChecks = 0
+	} else if t.suspendedChecks++; t.suspendedChecks > 1 { // profilers stop a process briefly
+		s.Suspended = true
 		s.Detail = fmt.Sprintf("process %d is stopped (SIGSTOP or a debugger) and cannot serve "+
 			"connections; resume it with kill -CONT %[1]d", pid)
 	}
 	return s
 }
 
-// ownSocket is a listening socket in the instance's session. It is open as long as its /proc/PID/fd
-// link points to the inode.
-type ownSocket struct {
-	link  string
-	inode uint64
+// instanceSocket is an instance's listening socket. It is open while fdPath links to inode.
+type instanceSocket struct {
+	fdPath string
+	inode  uint64
 }
 
-func (o *ownSocket) isOpen() bool {
-	inode, ok := socketInode(o.link)
+func (o *instanceSocket) isOpen() bool {
+	inode, ok := socketInode(o.fdPath)
 	return ok && inode == o.inode
 }
 
-// findSocket searches the instance's session for a socket that listens on addr.
-func (t *Tree) findSocket(addr netip.AddrPort, deep bool) SocketState {
+// findSocket looks for a socket listening on addr among the processes in the instance's Unix session.
+// With diagnose, it runs a slower search to explain a failure.
+func (t *Tree) findSocket(addr netip.AddrPort, diagnose bool) SocketState {
 	all, err := machineListeners()
 	if err != nil {
 		return SocketState{Detail: err.Error(), Unknown: true}
 	}
 	onPort := slices.ContainsFunc(all, func(l listener) bool { return l.addr.Port() == addr.Port() })
-	if !onPort && !deep {
+	if !onPort && !diagnose {
 		return SocketState{}
 	}
-	if !deep {
-		if s := matchSockets(all, openSockets(t.leader.pid), addr); s.socket != nil {
+	if !diagnose {
+		if s := matchSockets(all, openSockets(t.mainProc.pid), addr); s.socket != nil {
 			return s
 		}
 	}
 	own := map[uint64]string{} // /proc links, keyed by inode
-	pids, detached := t.sessionMembers(deep)
+	pids, detached := t.sessionPIDs(diagnose)
 	for _, pid := range pids {
 		maps.Copy(own, openSockets(pid))
 	}
 	s := matchSockets(all, own, addr)
 	if s.socket == nil && len(detached) > 0 {
-		s.Detail = describeDetached(detached[0])
+		s.Detail = daemonizedMessage(detached[0])
 	}
 	return s
 }
 
-// sessionMembers returns the PIDs in the instance's session, leader first. If deep is set, it also
-// returns the descendants that have left the session.
-func (t *Tree) sessionMembers(deep bool) (pids []int, detached []Info) {
-	pids = []int{t.leader.pid}
-	if !deep {
+// sessionPIDs returns the PIDs in the instance's Unix session, main process first. With findDetached,
+// it also returns the descendants that have left the session.
+func (t *Tree) sessionPIDs(findDetached bool) (pids []int, detached []Info) {
+	pids = []int{t.mainProc.pid}
+	if !findDetached {
 		all, _ := List() // empty on failure
 		for _, p := range all {
-			if p.session == t.leader.pid && p.PID != t.leader.pid {
+			if p.session == t.mainProc.pid && p.PID != t.mainProc.pid {
 				pids = append(pids, p.PID)
 			}
 		}
 		return pids, nil
 	}
-	procs, err := t.snapshot().members()
+	procs, err := t.snapshot().findDescendants()
 	if err != nil {
 		return pids, nil
 	}
-	t.record(procs)
+	t.setDescendants(procs)
 	for _, p := range procs {
-		if p.session == t.leader.pid {
+		if p.session == t.mainProc.pid {
 			pids = append(pids, p.PID)
 		} else {
 			detached = append(detached, p)
@@ -111,26 +111,26 @@ func (t *Tree) sessionMembers(deep bool) (pids []int, detached []Info) {
 	return pids, detached
 }
 
-// matchSockets finds the instance's socket that listens on want, or describes the mismatch. all lists
-// the machine's listeners, and own maps the instance's socket inodes to their /proc links.
-func matchSockets(all []listener, own map[uint64]string, want netip.AddrPort) SocketState {
+// matchSockets finds the instance's socket that listens on wantAddr, or describes the mismatch.
+// listeners covers the whole machine. fdPaths maps the instance's socket inodes to /proc paths.
+func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr netip.AddrPort) SocketState {
 	var addrs []netip.AddrPort
-	socket := &ownSocket{}
-	for _, l := range all {
-		link, ok := own[l.inode]
+	socket := &instanceSocket{}
+	for _, l := range listeners {
+		link, ok := fdPaths[l.inode]
 		if !ok {
 			continue
 		}
 		addrs = append(addrs, l.addr)
-		if l.addr.Port() == want.Port() {
-			if r, _ := matchListeners([]netip.AddrPort{l.addr}, want); r != unreachable || socket.link == "" {
-				*socket = ownSocket{link, l.inode}
+		if l.addr.Port() == wantAddr.Port() {
+			if r, _ := matchListeners([]netip.AddrPort{l.addr}, wantAddr); r != unreachable || socket.fdPath == "" {
+				*socket = instanceSocket{link, l.inode}
 			}
 		}
 	}
-	r, detail := matchListeners(addrs, want)
-	if r == maybeReachable && !canDial(want) {
-		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", want.Port(), wildcardAddress(want.Addr()), want.Addr())
+	r, detail := matchListeners(addrs, wantAddr)
+	if r == maybeReachable && !canDial(wantAddr) {
+		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", wantAddr.Port(), wildcardAddress(wantAddr.Addr()), wantAddr.Addr())
 	}
 	if r == unreachable {
 		return SocketState{Detail: detail}

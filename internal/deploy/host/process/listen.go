@@ -65,19 +65,19 @@ const (
 
 // matchListeners compares an instance's listening addresses with its advertised address. If the
 // result is unreachable, it also returns an explanation for display.
-func matchListeners(own []netip.AddrPort, want netip.AddrPort) (reachability, string) {
+func matchListeners(listenAddrs []netip.AddrPort, advertised netip.AddrPort) (reachability, string) {
 	var best reachability
 	var samePort, otherPort []string
-	for _, a := range own {
-		if a.Port() != want.Port() {
+	for _, a := range listenAddrs {
+		if a.Port() != advertised.Port() {
 			otherPort = append(otherPort, a.String())
 			continue
 		}
 		switch {
-		case a.Addr() == want.Addr() || (a.Addr().Is4() && a.Addr().IsUnspecified() && want.Addr().Is4()):
+		case a.Addr() == advertised.Addr() || (a.Addr().Is4() && a.Addr().IsUnspecified() && advertised.Addr().Is4()):
 			return reachable, ""
 		case a.Addr().Is6() && a.Addr().IsUnspecified():
-			if want.Addr().Is6() {
+			if advertised.Addr().Is6() {
 				return reachable, ""
 			}
 			best = maybeReachable
@@ -88,16 +88,16 @@ func matchListeners(own []netip.AddrPort, want netip.AddrPort) (reachability, st
 	case best == maybeReachable:
 		return maybeReachable, ""
 	case len(samePort) > 0:
-		return unreachable, fmt.Sprintf("listens on %s only; bind to %s or %s", joinSorted(samePort), wildcardAddress(want.Addr()), want.Addr())
+		return unreachable, fmt.Sprintf("listens on %s only; bind to %s or %s", joinSorted(samePort), wildcardAddress(advertised.Addr()), advertised.Addr())
 	case len(otherPort) > 0:
-		return unreachable, fmt.Sprintf("listens on %s, not on its PORT %d; listen on $PORT, or pass '$(PORT)' in single quotes as an argument", joinSorted(otherPort), want.Port())
+		return unreachable, fmt.Sprintf("listens on %s, not on its PORT %d; listen on $PORT, or pass '$(PORT)' in single quotes as an argument", joinSorted(otherPort), advertised.Port())
 	default:
-		return unreachable, NotListening(int(want.Port()))
+		return unreachable, NotListeningMessage(int(advertised.Port()))
 	}
 }
 
-// NotListening returns the status message for an instance that is not listening on its port.
-func NotListening(port int) string {
+// NotListeningMessage returns the status message for an instance that is not listening on its port.
+func NotListeningMessage(port int) string {
 	return fmt.Sprintf("does not listen on its PORT %d yet", port)
 }
 

@@ -66,7 +66,7 @@ func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 
 func TestHasConnection_MatchesLocalAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"127.0.0.1:20001": true, "127.0.0.1:8080": false, "127.0.0.1:50000": false} {
-		if got := hasConnection(procNetTCP, netip.MustParseAddrPort(addr), established); got != want {
+		if got := tableHasConnection(procNetTCP, netip.MustParseAddrPort(addr), tcpEstablished); got != want {
 			t.Errorf("a connection to %s: %v, want %v", addr, got, want)
 		}
 	}

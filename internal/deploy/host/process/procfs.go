@@ -2,11 +2,13 @@ package process
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -110,8 +112,8 @@ func openSockets(pid int) map[uint64]string {
 	return out
 }
 
-func socketInode(link string) (uint64, bool) {
-	to, err := os.Readlink(link)
+func socketInode(fdPath string) (uint64, bool) {
+	to, err := os.Readlink(fdPath)
 	text, ok := strings.CutPrefix(to, "socket:[")
 	if err != nil || !ok {
 		return 0, false
@@ -143,38 +145,44 @@ func machineListeners() ([]listener, error) {
 
 // TCP states in /proc/net/tcp.
 const (
-	established = "01"
-	closeWait   = "08" // closed by the peer but not locally
+	tcpEstablished = "01"
+	tcpCloseWait   = "08" // closed by the peer but not locally
 )
 
 // HasConnection reports whether the local address has an established connection. It returns true on
 // error.
-func HasConnection(to netip.AddrPort) bool { return anyConnection(to, established) }
+func HasConnection(localAddr netip.AddrPort) bool {
+	return hasConnectionInState(localAddr, tcpEstablished)
+}
 
 // HasHalfClosedConnection reports whether the local address has a connection that only the peer has
 // closed. It returns true on error.
-func HasHalfClosedConnection(to netip.AddrPort) bool { return anyConnection(to, closeWait) }
+func HasHalfClosedConnection(localAddr netip.AddrPort) bool {
+	return hasConnectionInState(localAddr, tcpCloseWait)
+}
 
-func anyConnection(to netip.AddrPort, state string) bool {
+// hasConnectionInState reports whether localAddr has a TCP connection in a state such as
+// tcpEstablished. It returns true on error.
+func hasConnectionInState(localAddr netip.AddrPort, hexState string) bool {
 	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
 		b, err := os.ReadFile(name)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		if err != nil || hasConnection(string(b), to, state) {
+		if err != nil || tableHasConnection(string(b), localAddr, hexState) {
 			return true
 		}
 	}
 	return false
 }
 
-func hasConnection(table string, to netip.AddrPort, state string) bool {
-	for line := range strings.Lines(table) {
+func tableHasConnection(procNetTCP string, localAddr netip.AddrPort, hexState string) bool {
+	for line := range strings.Lines(procNetTCP) {
 		f := strings.Fields(line)
-		if len(f) < 4 || f[3] != state {
+		if len(f) < 4 || f[3] != hexState {
 			continue
 		}
-		if a, ok := parseHexAddr(f[1]); ok && a == to {
+		if a, ok := parseHexAddr(f[1]); ok && a == localAddr {
 			return true
 		}
 	}
@@ -190,9 +198,8 @@ func BootID() (string, error) {
 	return strings.TrimSpace(string(b)), nil
 }
 
-// hasInstanceID reports whether a process has the instance's ID in its environment. It runs for every
-// process on the machine, so it avoids parsing the whole environment.
-func hasInstanceID(p Info, instance string) bool {
+// envHasInstanceID reports whether a process has the instance's ID in its environment.
+func envHasInstanceID(p Info, instance string) bool {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ") // unreadable means no
 	return strings.Contains("\x00"+string(b), "\x00"+EnvInstance+"="+instance+"\x00")
 }
@@ -204,4 +211,40 @@ func readDirNames(dir string) ([]string, error) {
 	}
 	defer d.Close()
 	return d.Readdirnames(-1)
+}
+
+// Environment variables that identify the processes of an instance, even without its record.
+const (
+	EnvInstance = "FAIRLEAD_INSTANCE"
+	EnvHost     = "FAIRLEAD_HOST"
+)
+
+// InstanceProcess is a running process that descends from an instance of any host on this machine.
+type InstanceProcess struct {
+	Info
+	Env           map[string]string
+	SessionLeader bool
+}
+
+// Discover returns the running processes of all instances on this machine, oldest first. It
+// recognizes them by EnvHost, and omits the calling process.
+func Discover() ([]InstanceProcess, error) {
+	all, err := List()
+	var found []InstanceProcess
+	for _, p := range all {
+		if env := readEnviron(p.PID); env[EnvHost] != "" && !p.Exited() && p.PID != os.Getpid() {
+			found = append(found, InstanceProcess{p, env, p.session == p.PID})
+		}
+	}
+	slices.SortFunc(found, func(a, b InstanceProcess) int { return cmp.Compare(a.Start, b.Start) })
+	return found, err
+}
+
+// Command returns the process's arguments and working directory. Each is empty if unreadable.
+func (p Info) Command() (args []string, dir string) {
+	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.PID)); err == nil {
+		args = strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")
+	}
+	dir, _ = os.Readlink(fmt.Sprintf("/proc/%d/cwd", p.PID))
+	return args, dir
 }

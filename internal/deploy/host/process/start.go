@@ -24,8 +24,8 @@ type Spec struct {
 	Output *os.File // stdout and stderr
 }
 
-// environ formats env as sorted KEY=VALUE strings.
-func environ(env map[string]string) []string {
+// formatEnv formats env as sorted KEY=VALUE strings.
+func formatEnv(env map[string]string) []string {
 	out := make([]string, 0, len(env))
 	for _, k := range slices.Sorted(maps.Keys(env)) {
 		out = append(out, k+"="+env[k])
@@ -34,14 +34,14 @@ func environ(env map[string]string) []string {
 }
 
 // FindCommand returns the path of an executable. A name that contains a slash is resolved against
-// dir; other names are searched for in path.
-func FindCommand(name, dir, path string) (string, error) {
+// workDir. Other names are looked up in searchPath, which has the format of $PATH.
+func FindCommand(name, workDir, searchPath string) (string, error) {
 	if name == "" {
 		return "", errcode.New(errcode.Invalid, "", "cannot run an empty command")
 	}
 	if strings.Contains(name, "/") {
 		if !filepath.IsAbs(name) {
-			name = filepath.Join(dir, name)
+			name = filepath.Join(workDir, name)
 		}
 		if err := checkExecutable(name); err != nil {
 			return "", errcode.New(errcode.Invalid, "", "cannot run %s: %w", name, err)
@@ -49,7 +49,7 @@ func FindCommand(name, dir, path string) (string, error) {
 		return name, nil
 	}
 	var firstErr error
-	for _, d := range filepath.SplitList(path) {
+	for _, d := range filepath.SplitList(searchPath) {
 		file := filepath.Join(d, name)
 		err := checkExecutable(file)
 		if err == nil && filepath.IsAbs(file) {
@@ -63,7 +63,7 @@ func FindCommand(name, dir, path string) (string, error) {
 		return "", firstErr
 	}
 	return "", errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
-		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(path), ", "))
+		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(searchPath), ", "))
 }
 
 func checkExecutable(file string) error {
@@ -86,11 +86,11 @@ type Dirs struct {
 	Temp string
 }
 
-// MakeDirs creates an instance's directories under base, owned by user. The host owns base itself,
-// which other users can only traverse.
-func MakeDirs(base string, user *User) (Dirs, error) {
-	f := Dirs{Work: filepath.Join(base, "dir"), Temp: filepath.Join(base, "tmp")}
-	if err := os.Mkdir(base, 0o711); err != nil {
+// MakeDirs creates an instance's directories under baseDir, owned by user. The host owns baseDir
+// itself, which other users can only traverse.
+func MakeDirs(baseDir string, user *User) (Dirs, error) {
+	f := Dirs{Work: filepath.Join(baseDir, "dir"), Temp: filepath.Join(baseDir, "tmp")}
+	if err := os.Mkdir(baseDir, 0o711); err != nil {
 		return f, fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
 	for _, d := range []string{f.Work, f.Temp} {
@@ -107,26 +107,26 @@ func MakeDirs(base string, user *User) (Dirs, error) {
 	return f, nil
 }
 
-// spawn starts the process in a new session.
-func spawn(l Spec) (*os.Process, error) {
+// spawn starts the process in a new Unix session.
+func spawn(spec Spec) (*os.Process, error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the process's standard input: %w", err)
 	}
 	defer null.Close()
 	sys := &syscall.SysProcAttr{Setsid: true}
-	if l.User != nil {
-		sys.Credential = l.User.Credential
+	if spec.User != nil {
+		sys.Credential = spec.User.Credential
 	}
-	attr := &os.ProcAttr{Dir: l.Dir, Env: environ(l.Env), Files: []*os.File{null, l.Output, l.Output}, Sys: sys}
+	attr := &os.ProcAttr{Dir: spec.Dir, Env: formatEnv(spec.Env), Files: []*os.File{null, spec.Output, spec.Output}, Sys: sys}
 	// Executing a newly written file fails with ETXTBSY while a concurrent fork still has it open.
 	for wait := time.Millisecond; ; wait *= 2 {
-		p, err := os.StartProcess(l.Path, l.Args, attr)
+		p, err := os.StartProcess(spec.Path, spec.Args, attr)
 		if err == nil {
 			return p, nil
 		}
 		if !errors.Is(err, syscall.ETXTBSY) || wait > time.Second {
-			return nil, errcode.New(errcode.Invalid, "", "cannot start %s: %w", l.Path, err)
+			return nil, errcode.New(errcode.Invalid, "", "cannot start %s: %w", spec.Path, err)
 		}
 		time.Sleep(wait)
 	}

@@ -14,20 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Tree is an instance's main process, which leads a session, and its descendants.
+// Tree is an instance's main process, which leads a Unix session, and its descendants.
 //
-// A descendant that clears its environment and leaves the session can be recognized only through
-// its parent, so descendants are recorded while the parent is alive. Making the host a subreaper
-// would not show which instance an orphan belongs to, and would not survive a host restart.
+// Descendants are recorded while their parent is alive. Afterwards, one that has cleared its
+// environment and left the session could not be recognized. Making the host a subreaper would not
+// show which instance an orphan belongs to, and would not survive a host restart.
 type Tree struct {
-	leader      *Handle     // the main process
+	mainProc    *Handle
 	child       *os.Process // nil if adopted
 	instance    string
 	descendants atomic.Value // map[int]uint64: start times by PID, replaced as a whole
 
-	// Used only by Inspect.
-	socket        *ownSocket
-	stoppedChecks int // consecutive checks that found the listener suspended
+	// Used only by CheckListening.
+	socket          *instanceSocket
+	suspendedChecks int // consecutive checks that found the listener suspended
 }
 
 // Start starts an instance's main process.
@@ -42,7 +42,7 @@ func Start(instance string, spec Spec) (*Tree, error) {
 		_, waitErr := child.Wait()
 		return nil, errors.Join(err, killErr, waitErr)
 	}
-	return &Tree{leader: leader, child: child, instance: instance}, nil
+	return &Tree{mainProc: leader, child: child, instance: instance}, nil
 }
 
 // Adopt takes over an instance's running main process, given its PID and start time from [Tree.ID].
@@ -51,26 +51,26 @@ func Adopt(instance string, pid int, start uint64) (*Tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Tree{leader: leader, instance: instance}, nil
+	return &Tree{mainProc: leader, instance: instance}, nil
 }
 
 // ID returns the main process's PID and start time, which identify it until the next boot.
-func (t *Tree) ID() (pid int, start uint64) { return t.leader.pid, t.leader.start }
+func (t *Tree) ID() (pid int, start uint64) { return t.mainProc.pid, t.mainProc.startTime }
 
 // Terminate sends SIGTERM to the main process.
-func (t *Tree) Terminate() error { return t.leader.signal(unix.SIGTERM) }
+func (t *Tree) Terminate() error { return t.mainProc.signal(unix.SIGTERM) }
 
 // Kill sends SIGKILL to the main process.
-func (t *Tree) Kill() error { return t.leader.signal(unix.SIGKILL) }
+func (t *Tree) Kill() error { return t.mainProc.signal(unix.SIGKILL) }
 
 // Wait blocks until the main process exits, after which the caller must call Reap. If ctx is done
 // first, it returns false and leaves the processes running.
-func (t *Tree) Wait(ctx context.Context) bool { return t.leader.Wait(ctx) }
+func (t *Tree) Wait(ctx context.Context) bool { return t.mainProc.Wait(ctx) }
 
-// Reap kills the descendants and returns the main process's exit status, even with an error. The
-// main process is reaped last, so that its PID cannot become another session's ID in the meantime.
+// Reap kills the descendants and returns the main process's exit status, which is valid even on
+// error. It reaps the main process last, so that its PID is not reused in the meantime.
 func (t *Tree) Reap(timeout time.Duration) (status string, err error) {
-	defer t.leader.Close()
+	defer t.mainProc.Close()
 	err = t.snapshot().killAll(timeout)
 	if t.child == nil {
 		return "unknown (adopted)", err
@@ -88,10 +88,9 @@ func (t *Tree) Descendants() map[int]uint64 {
 	return known
 }
 
-// record replaces the tree's known descendants with members.
-func (t *Tree) record(members []Info) {
-	known := make(map[int]uint64, len(members))
-	for _, p := range members {
+func (t *Tree) setDescendants(procs []Info) {
+	known := make(map[int]uint64, len(procs))
+	for _, p := range procs {
 		known[p.PID] = p.Start
 	}
 	t.descendants.Store(known)
@@ -107,48 +106,45 @@ func TrackDescendants(trees []*Tree) error {
 		return err
 	}
 	for _, t := range trees {
-		t.record(t.snapshot().selectMembers(all, nil))
+		t.setDescendants(t.snapshot().filterDescendants(all, nil))
 	}
 	return nil
 }
 
-func (t *Tree) snapshot() treeSnapshot { return treeSnapshot{t.leader, t.instance, t.Descendants()} }
+func (t *Tree) snapshot() treeSnapshot { return treeSnapshot{t.mainProc, t.instance, t.Descendants()} }
 
 // treeSnapshot holds what is needed to recognize an instance's processes during a scan of /proc.
 type treeSnapshot struct {
-	leader      *Handle
+	mainProc    *Handle
 	instance    string
 	descendants map[int]uint64 // start times of recorded descendants, by PID
 }
 
-// members returns the tree's running processes, except the leader. A process is a member if it is in
-// the session, has the instance ID in its environment, was recorded earlier, or descends from a
-// member.
-//
-// An empty scan is repeated, because it misses the child of a process that forks and exits during the
-// scan.
-func (f treeSnapshot) members() (found []Info, err error) {
+// findDescendants scans /proc for the running descendants of the main process. It recognizes them by
+// parent, by Unix session, by the instance ID in their environment, or from an earlier scan.
+func (f treeSnapshot) findDescendants() (found []Info, err error) {
+	// Repeat an empty scan: it misses the child of a process that forks and exits during the scan.
 	for scan := 0; scan < 2 && len(found) == 0; scan++ {
 		all, err := List()
 		if err != nil {
 			return nil, err
 		}
-		found = f.selectMembers(all, hasInstanceID)
+		found = f.filterDescendants(all, envHasInstanceID)
 	}
 	return found, nil
 }
 
-// selectMembers returns the processes in all that belong to the tree. If hasID is nil, it skips the
-// costly check of each environment.
-func (f treeSnapshot) selectMembers(all []Info, hasID func(Info, string) bool) []Info {
-	reused := false // whether another process now has the leader's PID
+// filterDescendants returns the running descendants of the main process among procs. envHasID tests
+// for an instance ID in a process's environment; pass nil to skip that costly test.
+func (f treeSnapshot) filterDescendants(procs []Info, envHasID func(Info, string) bool) []Info {
+	reused := false // whether another process now has the main process's PID
 	children := map[int][]Info{}
-	for _, p := range all {
-		reused = reused || p.PID == f.leader.pid && p.Start != f.leader.start
+	for _, p := range procs {
+		reused = reused || p.PID == f.mainProc.pid && p.Start != f.mainProc.startTime
 		children[p.Parent] = append(children[p.Parent], p)
 	}
 	var out []Info
-	seen := map[int]bool{os.Getpid(): true, 1: true, f.leader.pid: true}
+	seen := map[int]bool{os.Getpid(): true, 1: true, f.mainProc.pid: true}
 	var add func(p Info)
 	add = func(p Info) {
 		if seen[p.PID] {
@@ -163,20 +159,20 @@ func (f treeSnapshot) selectMembers(all []Info, hasID func(Info, string) bool) [
 		}
 	}
 	if !reused {
-		for _, c := range children[f.leader.pid] {
+		for _, c := range children[f.mainProc.pid] {
 			add(c)
 		}
 	}
-	for _, p := range all {
+	for _, p := range procs {
 		start, known := f.descendants[p.PID]
-		if p.session == f.leader.pid && !reused || known && start == p.Start || hasID != nil && !seen[p.PID] && hasID(p, f.instance) {
+		if p.session == f.mainProc.pid && !reused || known && start == p.Start || envHasID != nil && !seen[p.PID] && envHasID(p, f.instance) {
 			add(p)
 		}
 	}
 	return out
 }
 
-// killAll sends SIGKILL to all members until none remain or the timeout expires. It rescans after
+// killAll sends SIGKILL to all descendants until none remain or the timeout expires. It rescans after
 // each pass, because a process may fork before it is killed.
 func (f treeSnapshot) killAll(timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
@@ -185,7 +181,7 @@ func (f treeSnapshot) killAll(timeout time.Duration) error {
 		f.descendants = map[int]uint64{}
 	}
 	for {
-		remaining, err := f.members()
+		remaining, err := f.findDescendants()
 		if err != nil || len(remaining) == 0 {
 			return err
 		}
@@ -201,32 +197,32 @@ func (f treeSnapshot) killAll(timeout time.Duration) error {
 	}
 }
 
-// daemonizeWait is how long Daemonized waits for a forked child to leave the session.
+// daemonizeWait is how long DescribeDaemon waits for a forked child to detach with setsid.
 const daemonizeWait = 250 * time.Millisecond
 
-// Daemonized returns a message naming a process that was left in the background when the main process
-// exited with status 0, or "" if there is none. Call it between Wait and Reap.
-func (t *Tree) Daemonized() string {
-	if p, err := Stat(t.leader.pid); err == nil && p.Start == t.leader.start && p.exit != 0 {
+// DescribeDaemon returns a message about a process that the main process left in the background. It
+// returns "" if there is none or the main process failed. Call it between Wait and Reap.
+func (t *Tree) DescribeDaemon() string {
+	if p, err := Stat(t.mainProc.pid); err == nil && p.Start == t.mainProc.startTime && p.exit != 0 {
 		return ""
 	}
 	for deadline := time.Now().Add(daemonizeWait); ; time.Sleep(daemonizeWait / 50) {
-		procs, _ := t.snapshot().members() // Reap reports a failing scan
+		procs, _ := t.snapshot().findDescendants() // Reap reports a failing scan
 		for _, p := range procs {
-			if p.session != t.leader.pid {
-				return describeDetached(p)
+			if p.session != t.mainProc.pid {
+				return daemonizedMessage(p)
 			}
 		}
 		if len(procs) == 0 {
 			return ""
 		}
-		t.record(procs)
+		t.setDescendants(procs)
 		if time.Now().After(deadline) {
 			return fmt.Sprintf("%s (pid %d) kept running after the main process exited; run it in the foreground", procs[0].Name, procs[0].PID)
 		}
 	}
 }
 
-func describeDetached(p Info) string {
+func daemonizedMessage(p Info) string {
 	return fmt.Sprintf("%s (pid %d) detached as a daemon; run it in the foreground", p.Name, p.PID)
 }

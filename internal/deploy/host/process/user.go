@@ -55,9 +55,9 @@ func LookupUser(name string) (*User, error) {
 	return &User{Home: u.HomeDir, Credential: cred}, nil
 }
 
-// MakeUserRoot creates the parent directory for instances that run as other users, who can only
+// MakeUserInstancesDir creates the parent directory for instances that run as other users, who can only
 // traverse it. It rejects an existing directory with a different owner.
-func MakeUserRoot(dir string) error {
+func MakeUserInstancesDir(dir string) error {
 	if err := os.Mkdir(dir, 0o711); err != nil && !errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("cannot create the directory for instance files: %w", err)
 	}

@@ -41,9 +41,9 @@ type Instances interface {
 }
 
 const (
-	fileListener = "self-report.json"
-	selfPath     = "/v1/self"
-	maxBodySize  = 64 << 10
+	stateFileName = "self-report.json" // stores the port and the token signing key
+	apiPath       = "/v1/self"
+	maxBodySize   = 64 << 10
 	// maxDiscardSize limits how many bytes of an oversized body are read before responding.
 	maxDiscardSize = 16 << 20
 	requestTimeout = 10 * time.Second
@@ -60,15 +60,15 @@ const (
 // environment and can report only on itself. The port and signing key are persisted, because
 // instances can outlive the host process.
 type Server struct {
-	instances Instances
-	log       *slog.Logger
-	ln        net.Listener // nil if listening failed
-	key       []byte
-	discarded *prometheus.CounterVec
+	instances  Instances
+	log        *slog.Logger
+	ln         net.Listener // nil if listening failed
+	signingKey []byte
+	discarded  *prometheus.CounterVec
 }
 
-// listenerRecord is the server's persisted port and token signing key.
-type listenerRecord struct {
+// persistedState is the server's persisted port and token signing key.
+type persistedState struct {
 	Port int    `json:"port"`
 	Key  string `json:"key"`
 }
@@ -82,22 +82,22 @@ func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) 
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
 		w.discarded.WithLabelValues(reason)
 	}
-	if err := w.register(metrics); err != nil {
+	if err := w.registerMetric(metrics); err != nil {
 		return nil, err
 	}
-	r, err := statedir.ReadOrReset[listenerRecord](dir, fileListener)
+	r, err := statedir.ReadOrReset[persistedState](dir, stateFileName)
 	if err != nil {
 		return nil, err
 	}
-	if w.key, err = hex.DecodeString(r.Key); err != nil || len(w.key) != sha256.Size {
-		w.key = make([]byte, sha256.Size)
-		_, _ = rand.Read(w.key) // never fails
+	if w.signingKey, err = hex.DecodeString(r.Key); err != nil || len(w.signingKey) != sha256.Size {
+		w.signingKey = make([]byte, sha256.Size)
+		_, _ = rand.Read(w.signingKey) // never fails
 	}
 	return w, w.listen(dir, r)
 }
 
-// register registers the server's metric, sharing it with other hosts in the same process.
-func (w *Server) register(r *prometheus.Registry) error {
+// registerMetric registers the server's metric, sharing it with other hosts in the same process.
+func (w *Server) registerMetric(r *prometheus.Registry) error {
 	if r == nil {
 		return nil
 	}
@@ -113,7 +113,8 @@ func (w *Server) register(r *prometheus.Registry) error {
 	return nil
 }
 
-func (w *Server) listen(dir *statedir.Dir, stored listenerRecord) (err error) {
+// listen opens the stored port, or else a free one. It saves the port and key in dir if they changed.
+func (w *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
 	w.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
 	if err != nil && stored.Port != 0 {
 		w.log.Warn("cannot reuse the self-report API's port; running instances cannot self-report until restarted", "error", err)
@@ -123,11 +124,11 @@ func (w *Server) listen(dir *statedir.Dir, stored listenerRecord) (err error) {
 		w.log.Error("cannot start the self-report API", "error", err)
 		return nil
 	}
-	current := listenerRecord{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.key)}
+	current := persistedState{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.signingKey)}
 	if current == stored {
 		return nil
 	}
-	if err := dir.WriteTwice(fileListener, current); err != nil {
+	if err := dir.WriteWithBackup(stateFileName, current); err != nil {
 		return errors.Join(fmt.Errorf("cannot save the self-report API's port and key: %w", err), w.ln.Close())
 	}
 	return nil
@@ -138,12 +139,12 @@ func (w *Server) URL() string {
 	if w.ln == nil {
 		return ""
 	}
-	return "http://" + w.ln.Addr().String() + selfPath
+	return "http://" + w.ln.Addr().String() + apiPath
 }
 
 // Token returns an instance's bearer token: its ID and an HMAC of the ID.
 func (w *Server) Token(id string) string {
-	mac := hmac.New(sha256.New, w.key)
+	mac := hmac.New(sha256.New, w.signingKey)
 	mac.Write([]byte(id)) // never fails
 	return id + "." + hex.EncodeToString(mac.Sum(nil)[:16])
 }
@@ -161,8 +162,8 @@ func (w *Server) Serve(ctx context.Context) {
 		return
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("PUT "+selfPath, w.put)
-	mux.HandleFunc("GET "+selfPath, w.get)
+	mux.HandleFunc("PUT "+apiPath, w.handlePut)
+	mux.HandleFunc("GET "+apiPath, w.handleGet)
 	srv := &http.Server{
 		Handler: http.TimeoutHandler(mux, requestTimeout, ""), ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
@@ -174,7 +175,7 @@ func (w *Server) Serve(ctx context.Context) {
 	}
 }
 
-// reportJSON is the wire form of a self-report. Degradation is a fraction between 0 and 1.
+// reportJSON is the wire form of a self-report.
 type reportJSON struct {
 	// Instance is optional, because the token identifies the instance.
 	Instance     string                    `json:"instance,omitempty"`
@@ -184,15 +185,15 @@ type reportJSON struct {
 }
 
 type dependencyJSON struct {
-	Degraded float64 `json:"degraded"`
-	Detail   string  `json:"detail,omitempty"`
+	DegradedFraction float64 `json:"degraded"` // from 0 (healthy) to 1
+	Detail           string  `json:"detail,omitempty"`
 }
 
 // toSelfReport converts and validates the report.
 func (s reportJSON) toSelfReport() (fleet.SelfReport, error) {
 	w := fleet.SelfReport{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
 	for _, name := range slices.Sorted(maps.Keys(s.Dependencies)) {
-		degraded, err := fleet.Thousandths(s.Dependencies[name].Degraded)
+		degraded, err := fleet.Thousandths(s.Dependencies[name].DegradedFraction)
 		if err != nil {
 			return w, fmt.Errorf("dependency %q: %w", name, err)
 		}
@@ -201,8 +202,8 @@ func (s reportJSON) toSelfReport() (fleet.SelfReport, error) {
 	return w, w.Validate()
 }
 
-// put replaces the calling instance's self-report.
-func (w *Server) put(rw http.ResponseWriter, r *http.Request) {
+// handlePut replaces the calling instance's self-report.
+func (w *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
 	id, ok := w.authenticate(rw, r)
 	if !ok {
 		return
@@ -236,8 +237,8 @@ func (w *Server) put(rw http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// get responds with the calling instance's latest self-report.
-func (w *Server) get(rw http.ResponseWriter, r *http.Request) {
+// handleGet responds with the calling instance's latest self-report.
+func (w *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
 	id, ok := w.authenticate(rw, r)
 	if !ok {
 		return
@@ -245,7 +246,7 @@ func (w *Server) get(rw http.ResponseWriter, r *http.Request) {
 	report := w.instances.SelfReport(id)
 	s := reportJSON{Instance: id, Ready: new(!report.Unready), Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
 	for _, d := range report.Dependencies {
-		s.Dependencies[d.Name] = dependencyJSON{Degraded: float64(d.Degraded) / 1000, Detail: d.Detail}
+		s.Dependencies[d.Name] = dependencyJSON{DegradedFraction: float64(d.Degraded) / 1000, Detail: d.Detail}
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	if err := json.NewEncoder(rw).Encode(s); err != nil {

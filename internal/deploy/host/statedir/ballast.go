@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	ballastSize = 1 << 20  // bytes
-	ballastStep = 64 << 10 // freed in steps, so that other writers cannot consume it all
+	ballastSize = 1 << 20  // bytes of disk space to reserve for when the disk fills up
+	ballastStep = 64 << 10 // bytes freed per failed write; small, as other programs may take them
 )
 
 // Ballast is a file that reserves disk space. It shrinks when the disk is full, so that the host can
@@ -35,10 +35,10 @@ func IsDiskFull(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
 }
 
-// retryWhileFull calls do. While do fails on a full disk, it frees some reserved space and retries.
-func (b *Ballast) retryWhileFull(do func() error) error {
+// retryWhileFull calls write. Each time the disk is full, it frees some reserved space and retries.
+func (b *Ballast) retryWhileFull(write func() error) error {
 	for {
-		err := do()
+		err := write()
 		if !IsDiskFull(err) || !b.Shrink(err) {
 			return err
 		}
@@ -88,7 +88,7 @@ func (b *Ballast) fillLocked() {
 	b.fillErr = err
 }
 
-// reserve grows the ballast file to its full size, unless the disk is nearly full.
+// reserve grows the file that reserves disk space to its full size, unless the disk is nearly full.
 func (b *Ballast) reserve() error {
 	f, err := os.OpenFile(b.path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -102,19 +102,19 @@ func (b *Ballast) reserve() error {
 	case free < 2*ballastSize:
 		err = fmt.Errorf("only %d bytes free: %w", free, unix.ENOSPC)
 	default:
-		err = allocate(f)
+		err = preallocate(f)
 	}
 	return errors.Join(err, f.Close())
 }
 
-func freeSpace(f *os.File) (int64, error) {
+func freeDiskBytes(f *os.File) (int64, error) {
 	var fs unix.Statfs_t
 	err := unix.Fstatfs(int(f.Fd()), &fs)
 	return int64(fs.Bavail) * int64(fs.Bsize), err
 }
 
-// allocate allocates the ballast's disk blocks, by writing data if fallocate is unsupported.
-func allocate(f *os.File) error {
+// preallocate reserves disk blocks for f. It writes random data if fallocate is unsupported.
+func preallocate(f *os.File) error {
 	err := unix.Fallocate(int(f.Fd()), 0, 0, ballastSize)
 	if !errors.Is(err, unix.EOPNOTSUPP) && !errors.Is(err, unix.ENOSYS) {
 		return err

@@ -55,7 +55,7 @@ func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
 		f.Close()
 		return nil, fmt.Errorf("cannot prepare the host's directory: %w", err)
 	}
-	f.Ballast = &Ballast{path: f.Path("ballast"), log: log, FreeSpace: freeSpace}
+	f.Ballast = &Ballast{path: f.Path("ballast"), log: log, FreeSpace: freeDiskBytes}
 	f.Ballast.fillLocked()
 	return f, nil
 }
@@ -89,17 +89,17 @@ func (f *Dir) Remove(name string) error {
 }
 
 // CopyFile copies a file from the given offset onward, without syncing it.
-func CopyFile(from, to string, off int64) error {
-	src, err := os.Open(from)
+func CopyFile(srcPath, dstPath string, offset int64) error {
+	src, err := os.Open(srcPath)
 	if err != nil {
 		return err
 	}
 	defer src.Close()
-	dst, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	dst, err := os.OpenFile(dstPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, serr := src.Seek(off, io.SeekStart)
+	_, serr := src.Seek(offset, io.SeekStart)
 	if serr == nil {
 		_, serr = io.Copy(dst, src)
 	}

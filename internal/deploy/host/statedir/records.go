@@ -24,13 +24,13 @@ const CorruptExt = ".bad"
 
 // Every record ends with a checksum field, because corrupt data can still be valid JSON.
 const (
-	sumKey = `"sum":"`
-	sumLen = 16 // hexadecimal digits
+	checksumKey = `"sum":"`
+	checksumLen = 16 // hexadecimal digits
 )
 
 func checksum(b []byte) string {
 	sum := sha256.Sum256(b)
-	return hex.EncodeToString(sum[:])[:sumLen]
+	return hex.EncodeToString(sum[:])[:checksumLen]
 }
 
 // addChecksum adds the checksum to a JSON object.
@@ -40,16 +40,16 @@ func addChecksum(b []byte) []byte {
 	if len(open) > 1 {
 		out = append(out, ',')
 	}
-	return append(out, sumKey+checksum(b)+`"}`...)
+	return append(out, checksumKey+checksum(b)+`"}`...)
 }
 
-func verifyChecksum(b []byte) ([]byte, error) {
-	at := len(b) - len(sumKey) - sumLen - len(`"}`)
-	if at < 1 || !bytes.HasPrefix(b[at:], []byte(sumKey)) {
+func verifyChecksum(record []byte) (payload []byte, err error) {
+	at := len(record) - len(checksumKey) - checksumLen - len(`"}`)
+	if at < 1 || !bytes.HasPrefix(record[at:], []byte(checksumKey)) {
 		return nil, errors.New("the checksum is missing")
 	}
-	body := append(bytes.TrimSuffix(bytes.Clone(b[:at]), []byte(",")), '}')
-	if string(b[at:]) != sumKey+checksum(body)+`"}` {
+	body := append(bytes.TrimSuffix(bytes.Clone(record[:at]), []byte(",")), '}')
+	if string(record[at:]) != checksumKey+checksum(body)+`"}` {
 		return nil, errors.New("checksum mismatch")
 	}
 	return body, nil
@@ -82,12 +82,12 @@ func (f *Dir) renameCorrupt(name string, cause error) error {
 	return nil
 }
 
-// ReadAll returns the valid records in the subdirectory kind, by name, and the names of the corrupt
-// ones. Corrupt records are logged and renamed, and are reported until a valid record replaces them.
-func ReadAll[T checker](f *Dir, kind string) (map[string]T, map[string]bool, error) {
-	entries, err := os.ReadDir(f.Path(kind))
+// ReadAll returns the valid and the corrupt records in subdir, both keyed by name. It logs and
+// renames corrupt records. They count as corrupt until a valid record replaces them.
+func ReadAll[T checker](f *Dir, subdir string) (map[string]T, map[string]bool, error) {
+	entries, err := os.ReadDir(f.Path(subdir))
 	if err != nil {
-		return nil, nil, fmt.Errorf("cannot read the host's %s: %w", kind, err)
+		return nil, nil, fmt.Errorf("cannot read the host's %s: %w", subdir, err)
 	}
 	valid, corrupt := map[string]T{}, map[string]bool{}
 	for _, e := range entries {
@@ -99,7 +99,7 @@ func ReadAll[T checker](f *Dir, kind string) (map[string]T, map[string]bool, err
 			continue
 		}
 		var v T
-		file := filepath.Join(kind, e.Name())
+		file := filepath.Join(subdir, e.Name())
 		err := f.Read(file, &v)
 		if err == nil {
 			err = v.Check(name)
@@ -122,19 +122,19 @@ func ReadAll[T checker](f *Dir, kind string) (map[string]T, map[string]bool, err
 // BackupName returns the name of a record's second copy.
 func BackupName(name string) string { return name + ".1" }
 
-// WriteTwice stores two copies of a record that cannot be rebuilt from other data. The backup is
+// WriteWithBackup stores two copies of a record that cannot be rebuilt from other data. The backup is
 // written first, so it is never older than the primary.
-func (f *Dir) WriteTwice(name string, v any) error {
+func (f *Dir) WriteWithBackup(name string, v any) error {
 	if err := f.Write(BackupName(name), v); err != nil {
 		return err
 	}
 	return f.Write(name, v)
 }
 
-// ReadTwice returns the valid copies of a record, backup first, or none if it does not exist. A
+// ReadBothCopies returns the valid copies of a record, backup first, or none if it does not exist. A
 // corrupt or missing copy is restored from the other. If no existing copy is valid, it returns
 // ErrCorrupt and leaves the files untouched.
-func ReadTwice[T any](f *Dir, name string) ([]T, error) {
+func ReadBothCopies[T any](f *Dir, name string) ([]T, error) {
 	var out []T
 	corrupt := map[string]error{} // keyed by file name
 	for _, file := range []string{BackupName(name), name} {
@@ -158,17 +158,17 @@ func ReadTwice[T any](f *Dir, name string) ([]T, error) {
 		}
 	}
 	if len(out) == 1 {
-		if err := f.WriteTwice(name, out[0]); err != nil {
+		if err := f.WriteWithBackup(name, out[0]); err != nil {
 			f.Log.Error("cannot restore a record's second copy", "error", err)
 		}
 	}
 	return out, nil
 }
 
-// ReadOrReset reads a record written by WriteTwice that the host can do without. It returns the
-// zero value if the record is missing, or after renaming both copies if both are corrupt.
+// ReadOrReset reads an optional record that was stored by [Dir.WriteWithBackup]. It returns the zero
+// value if no valid copy exists. Corrupt copies are renamed.
 func ReadOrReset[T any](f *Dir, name string) (record T, err error) {
-	copies, err := ReadTwice[T](f, name)
+	copies, err := ReadBothCopies[T](f, name)
 	if errors.Is(err, ErrCorrupt) {
 		err = errors.Join(fsutil.IgnoreNotExist(f.renameCorrupt(BackupName(name), err)),
 			fsutil.IgnoreNotExist(f.renameCorrupt(name, err)))

@@ -82,7 +82,7 @@ func (d Desired) checkTraffic() error {
 
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
-	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkPathsAndUser(), t.checkNumbers(), t.checkHandover())
+	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
 }
 
 func (t Template) checkCommand() error {
@@ -156,7 +156,7 @@ func CheckEnvName(name string) error {
 	return nil
 }
 
-func isPath(p string) bool {
+func isValidURLPath(p string) bool {
 	_, err := url.ParseRequestURI(p)
 	return err == nil && !strings.ContainsAny(p, " #\t\r\n")
 }
@@ -165,20 +165,20 @@ func (t Template) checkPathsAndUser() error {
 	if t.Dir != "" && (!path.IsAbs(t.Dir) || strings.ContainsRune(t.Dir, 0)) {
 		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
 	}
-	if p := t.ReadyPath; p != "" && (p[0] != '/' || !isPath(p)) {
+	if p := t.ReadyPath; p != "" && (p[0] != '/' || !isValidURLPath(p)) {
 		return naming.Invalidf("use a path that starts with a slash, e.g. /healthz", "invalid ready path %q", p)
 	}
-	if u := t.User; u != "" && !isUser(u) {
+	if u := t.User; u != "" && !isValidUserName(u) {
 		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", u)
 	}
 	return nil
 }
 
-func isUser(u string) bool {
+func isValidUserName(u string) bool {
 	return len(u) <= 32 && u[0] != '-' && strings.Trim(u, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
 }
 
-func (t Template) checkNumbers() error {
+func (t Template) checkConcurrencyAndTimeouts() error {
 	if t.Concurrency < 0 || t.Concurrency > maxConcurrency {
 		return naming.Invalidf("", "invalid concurrency %d: must be between 1 and %d, or 0 for the default", t.Concurrency, maxConcurrency)
 	}
@@ -196,12 +196,11 @@ func (t Template) checkNumbers() error {
 	return nil
 }
 
-// checkHandover checks that t.Handover is empty or "exclusive", and t.Group is empty or a DNS label.
-func (t Template) checkHandover() error {
+func (t Template) checkHandoverAndGroup() error {
 	if t.Handover != "" && t.Handover != HandoverExclusive {
 		return naming.Invalidf("omit the handover mode, or use "+HandoverExclusive+" if two revisions must never run at the same time", "unknown handover mode %q", t.Handover)
 	}
-	if t.Group != "" && !naming.IsLabel(t.Group) {
+	if t.Group != "" && !naming.IsDNSLabel(t.Group) {
 		return naming.Invalidf("use lower-case letters, digits and single dashes, e.g. workers", "request group %q is not a DNS label", t.Group)
 	}
 	return nil

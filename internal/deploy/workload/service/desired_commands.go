@@ -17,30 +17,30 @@ const LatestRevision = "LATEST"
 // The commands in this file return the next generation of the desired state; the caller sets its
 // author. They return an input error if the command is invalid or would change nothing.
 
-// SetTraffic returns d with a new traffic split and tags. parts is the new split, which must add up
-// to 100%; if empty, the split is kept. tags maps each tag to change to a revision, or to "" to
-// remove it. Each revision must be in known, the service's revisions, or be [LatestRevision].
-func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revision) (Desired, error) {
+// SetTraffic returns d with a new traffic split and tags. split must add up to 100%, or be empty to
+// keep the current one. tags maps a tag to its new revision, or to "" to remove the tag. Every
+// revision name must be in revs or be [LatestRevision].
+func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revision) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
 	}
-	if len(parts)+len(tags) == 0 {
+	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
-	list, err := d.editedTraffic(parts, tags, known)
+	list, err := d.editedTraffic(split, tags, revs)
 	if err != nil {
 		return Desired{}, err
 	}
-	next := d.nextInRelease(Author{})
+	next := d.nextGenerationSameRollout(Author{})
 	next.Traffic, next.TrafficGeneration = list, next.Generation
-	if err := next.checkGroupConflicts(known); err != nil {
+	if err := next.checkGroupConflicts(revs); err != nil {
 		return Desired{}, err
 	}
 	changes := !slices.Equal(next.Traffic, d.Traffic)
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		// Removing a tag that only the pending deploy adds fails here, which is harmless.
-		if list, err := d.withSettings(&before).editedTraffic(parts, tags, known); err == nil {
+		if list, err := d.withSettings(&before).editedTraffic(split, tags, revs); err == nil {
 			changes = changes || !slices.Equal(list, before.Traffic)
 			before.Traffic = list
 		}
@@ -52,15 +52,14 @@ func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revis
 	return next, next.Validate()
 }
 
-// editedTraffic returns d.Traffic with the new split (parts) and the tag changes applied. known lists
-// the service's revisions.
-func (d Desired) editedTraffic(parts []Target, tags map[string]string, known []Revision) ([]Target, error) {
-	list, err := d.resolveTargets(parts, known)
+// editedTraffic returns d.Traffic with the new split and the tag changes applied.
+func (d Desired) editedTraffic(split []Target, tags map[string]string, revs []Revision) ([]Target, error) {
+	list, err := d.resolveTargets(split, revs)
 	if err != nil {
 		return nil, err
 	}
 	for _, tag := range slices.Sorted(maps.Keys(tags)) {
-		if list, err = d.moveTag(list, tag, tags[tag], known); err != nil {
+		if list, err = d.moveTag(list, tag, tags[tag], revs); err != nil {
 			return nil, err
 		}
 	}
@@ -75,20 +74,20 @@ func (d Desired) checkExists() error {
 	return nil
 }
 
-// resolveTargets checks the requested split (parts) against the service's revisions (known), and
-// returns it with d's existing tags added. If parts is empty, it returns the current split.
-func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, error) {
+// resolveTargets validates split against the service's revisions, and returns it with d's existing
+// tags added. If split is empty, it returns the current one.
+func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, error) {
 	current := d.Traffic
 	if len(current) == 0 {
 		current = []Target{{Percent: 100}}
 	}
-	if len(parts) == 0 {
+	if len(split) == 0 {
 		return slices.Clone(current), nil
 	}
 	var out []Target
 	sum := 0
-	for _, p := range parts {
-		name, err := d.resolveTargetName(p.Revision, known)
+	for _, p := range split {
+		name, err := d.resolveTargetName(p.Revision, revs)
 		if err != nil {
 			return nil, err
 		}
@@ -111,11 +110,11 @@ func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, err
 
 // resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
 // which is "" for the latest revision.
-func (d Desired) resolveTargetName(name string, known []Revision) (string, error) {
+func (d Desired) resolveTargetName(name string, revs []Revision) (string, error) {
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
-	r, ok := findRevision(known, name)
+	r, ok := findRevision(revs, name)
 	if !ok {
 		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
 	}
@@ -130,12 +129,12 @@ func (d Desired) resolveTargetName(name string, known []Revision) (string, error
 	return name, nil
 }
 
-func findRevision(known []Revision, name string) (Revision, bool) {
-	i := slices.IndexFunc(known, func(r Revision) bool { return r.Name == name })
+func findRevision(revs []Revision, name string) (Revision, bool) {
+	i := slices.IndexFunc(revs, func(r Revision) bool { return r.Name == name })
 	if i < 0 {
 		return Revision{}, false
 	}
-	return known[i], true
+	return revs[i], true
 }
 
 // addTag puts tag on the revision's entry in list, or appends a 0% entry if it has no untagged one.
@@ -153,7 +152,7 @@ func addTag(list []Target, tag, revision string) []Target {
 }
 
 // moveTag returns list with tag moved to revision, or removed if revision is "".
-func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) ([]Target, error) {
+func (d Desired) moveTag(list []Target, tag, revision string, revs []Revision) ([]Target, error) {
 	if err := naming.CheckTag(d.Service, tag); err != nil {
 		return nil, err
 	}
@@ -170,7 +169,7 @@ func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) 
 	if revision == "" {
 		return list, nil
 	}
-	name, err := d.resolveTargetName(revision, known)
+	name, err := d.resolveTargetName(revision, revs)
 	if err != nil {
 		return nil, err
 	}
@@ -187,16 +186,16 @@ func normalizeTargets(list []Target) []Target {
 	return list
 }
 
-// checkGroupConflicts rejects routing to two revisions that share a request group (a gateway queue),
-// because a queued request does not record which revision it is for.
-func (d Desired) checkGroupConflicts(known []Revision) error {
+// checkGroupConflicts rejects routing to two revisions that share a request group, because a queued
+// request does not record its revision. It also rejects a split if the handover mode is exclusive.
+func (d Desired) checkGroupConflicts(revs []Revision) error {
 	revisionByGroup := map[string]string{}
 	for _, t := range d.Traffic {
 		name, group := cmp.Or(t.Revision, LatestRevision), d.Template.Group
-		if r, ok := findRevision(known, t.Revision); ok {
+		if r, ok := findRevision(revs, t.Revision); ok {
 			group = r.Template.Group
 		}
-		if t.Revision == newest(known, RevisionServing).Name && t.Revision != "" && group == d.Template.Group {
+		if t.Revision == newestRevisionInState(revs, RevisionServing).Name && t.Revision != "" && group == d.Template.Group {
 			name = LatestRevision
 		}
 		if d.Template.Handover == HandoverExclusive {
@@ -217,10 +216,9 @@ func (d Desired) checkGroupConflicts(known []Revision) error {
 	return nil
 }
 
-// newest returns the newest revision in the given state, or the zero value.
-func newest(known []Revision, state RevisionState) Revision {
+func newestRevisionInState(revs []Revision, state RevisionState) Revision {
 	var out Revision
-	for _, r := range known {
+	for _, r := range revs {
 		if r.State == state && r.Number > out.Number {
 			out = r
 		}
@@ -238,26 +236,26 @@ type RollbackChoice struct {
 	Warm bool
 }
 
-// ChooseRollback selects the revision to roll back to. A revision named by to must exist, not be
-// deploying, and not already have all traffic pinned to it. If to is empty, only revisions older than
-// the newest serving one qualify, so repeated rollbacks keep moving backward. It picks the one with
-// the most traffic or, if none has any, the one that most recently had the largest share.
-func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackChoice, error) {
+// ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
+// Otherwise it picks the older revision with the most traffic or, if none has any, the one that most
+// recently had the largest share.
+func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (RollbackChoice, error) {
 	if err := d.checkExists(); err != nil {
 		return RollbackChoice{}, err
 	}
-	if to != "" {
-		return chooseNamed(d, c, revs, to)
+	if target != "" {
+		return chooseNamedRollback(d, c, revs, target)
 	}
+	// Only revisions older than this one qualify, so repeated rollbacks keep moving backward.
 	current := c.newestServing(revs)
 	if current.Name == "" {
 		return RollbackChoice{}, naming.Invalidf("", "cannot roll back %s: no revision is serving yet", d.Service)
 	}
-	if older, percent := c.olderPrimary(current, revs); percent > 0 {
+	if older, percent := c.busiestOlderRevision(current, revs); percent > 0 {
 		reason := fmt.Sprintf("it still serves %s of traffic alongside %s", percentText(percent), current.Name)
 		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.isWarm(d)}, nil
 	}
-	for _, e := range c.Earlier {
+	for _, e := range c.PastPrimaries {
 		r, ok := findRevision(revs, e.Revision)
 		if !ok || r.Number >= current.Number || r.State == RevisionFailed || r.State == RevisionPending {
 			continue
@@ -269,18 +267,18 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 		"cannot roll back: found no revision that served before %s", current.Name)
 }
 
-// chooseNamed validates a rollback to the revision that the user named in to.
-func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoice, error) {
-	r, ok := findRevision(revs, to)
+// chooseNamedRollback validates a rollback to target, a revision that the user named.
+func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (RollbackChoice, error) {
+	r, ok := findRevision(revs, target)
 	switch {
 	case !ok:
-		return RollbackChoice{}, naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", to)
+		return RollbackChoice{}, naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", target)
 	case r.State == RevisionPending:
-		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service, "revision %s is still being deployed", to)
-	case c.servesAll(to) && d.pinnedTo(to):
-		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", to)
+		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service, "revision %s is still being deployed", target)
+	case c.sendsAllTrafficTo(target) && d.pinsAllTrafficTo(target):
+		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", target)
 	}
-	served := slices.ContainsFunc(c.Earlier, func(e PastPrimary) bool { return e.Revision == to }) || c.Serves(to)
+	served := slices.ContainsFunc(c.PastPrimaries, func(e PastPrimary) bool { return e.Revision == target }) || c.Serves(target)
 	code, reason := alert.Reason("Requested"), "it was requested explicitly"
 	switch {
 	case r.State == RevisionFailed:
@@ -288,7 +286,7 @@ func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoi
 	case !served:
 		code, reason = "RequestedNeverServed", reason+", although it has never served traffic"
 	}
-	return RollbackChoice{Revision: to, Code: code, Reason: reason, Warm: r.isWarm(d)}, nil
+	return RollbackChoice{Revision: target, Code: code, Reason: reason, Warm: r.isWarm(d)}, nil
 }
 
 // isWarm reports whether the revision still has enough instances to take all traffic immediately.
@@ -296,9 +294,9 @@ func (r Revision) isWarm(d Desired) bool {
 	return r.State == RevisionServing && len(r.Slots) >= max(d.Instances, 1)
 }
 
-// olderPrimary returns the revision with the most traffic among those older than current, and its
-// percentage, which is zero if there is none.
-func (c Catalog) olderPrimary(current Revision, revs []Revision) (older Revision, percent int) {
+// busiestOlderRevision returns the revision that has the most traffic among those older than current.
+// percent is zero if there is none.
+func (c Catalog) busiestOlderRevision(current Revision, revs []Revision) (older Revision, percent int) {
 	for _, p := range c.Traffic {
 		if r, ok := findRevision(revs, p.Revision); ok && r.Number < current.Number && p.Percent > percent {
 			older, percent = r, p.Percent
@@ -323,8 +321,7 @@ func (c Catalog) Serves(revision string) bool {
 	return slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision && p.Percent > 0 })
 }
 
-// servesAll reports whether the revision receives all traffic.
-func (c Catalog) servesAll(revision string) bool {
+func (c Catalog) sendsAllTrafficTo(revision string) bool {
 	return c.Serves(revision) && !slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision != revision && p.Percent > 0 })
 }
 
@@ -333,7 +330,7 @@ func (d Desired) TargetsRevision(revision string) bool {
 	return slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == revision })
 }
 
-func (d Desired) pinnedTo(revision string) bool {
+func (d Desired) pinsAllTrafficTo(revision string) bool {
 	return slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == revision && t.Percent == 100 })
 }
 
@@ -343,8 +340,8 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	if d.rolloutPending(c, revs) {
 		d = d.withSettings(d.PreviousSettings)
 	}
-	next := d.next(Author{})
-	next.Paused, next.Aborted, next.PreviousSettings = false, 0, d.settings()
+	next := d.nextGeneration(Author{})
+	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
 	for _, t := range d.Traffic {
 		if t.Tag != "" {
@@ -357,21 +354,20 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	return next
 }
 
-// Abort returns a desired state that cancels the operations in progress and discards a failed deploy.
-// The operations are undone and not retried. What they changed reverts to what is serving: the
-// template and settings for a deploy, the split for a traffic change, and the instance count for a
-// scale. c is the last applied state, and open lists the service's operations.
-func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, error) {
+// Abort returns a desired state that cancels the sagas in progress and discards a failed deploy. The
+// sagas are undone and not retried. The settings that they were changing are reset to their last
+// applied values.
+func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
 	}
 	kinds, aborting := map[string]bool{}, false
-	for _, r := range open {
+	for _, r := range sagas {
 		switch {
 		case d.BlockedBy(r):
 			kinds[r.Kind] = true
 		case !r.Open() || r.Kind != WorkDeploy && r.Kind != WorkTraffic && r.Kind != WorkScale && r.Kind != WorkRestart:
-		case r.Generation <= d.Aborted:
+		case r.Generation <= d.AbortedGeneration:
 			aborting = true
 		default:
 			kinds[r.Kind] = true
@@ -387,8 +383,8 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 		return Desired{}, naming.Invalidf("set the instance count explicitly: fairlead scale "+d.Service+" N",
 			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
 	}
-	next := d.next(Author{})
-	next.Aborted, next.Paused = d.Generation, false
+	next := d.nextGeneration(Author{})
+	next.AbortedGeneration, next.Paused = d.Generation, false
 	if latest, ok := findRevision(revs, c.Latest); ok && (kinds[WorkDeploy] || d.rolloutPending(c, revs)) {
 		next = next.withSettings(d.PreviousSettings)
 		next.Template, next.Force, next.PreviousSettings = latest.Template.clone(), latest.Force, nil
@@ -397,7 +393,7 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 		next.Instances = c.Instances
 	}
 	if kinds[WorkTraffic] && len(c.Traffic) > 0 {
-		next.Traffic = c.targets()
+		next.Traffic = c.trafficTargets()
 	}
 	if kinds[WorkRestart] {
 		next.RestartGeneration = c.RestartGeneration
@@ -405,9 +401,9 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 	return next, next.Validate()
 }
 
-// targets expresses the last applied traffic split as a value for Desired.Traffic.
-func (c Catalog) targets() []Target {
-	if len(c.Traffic) == 1 && c.servesAll(c.Latest) && c.Traffic[0].Tag == "" {
+// trafficTargets expresses the last applied traffic split as a value for Desired.Traffic.
+func (c Catalog) trafficTargets() []Target {
+	if len(c.Traffic) == 1 && c.sendsAllTrafficTo(c.Latest) && c.Traffic[0].Tag == "" {
 		return nil
 	}
 	return pinnedTargets(c)
@@ -421,7 +417,7 @@ func Pause(d Desired) (Desired, error) {
 	if d.Paused {
 		return Desired{}, naming.Invalidf("to continue, run: fairlead rollout resume "+d.Service, "service %s is already paused", d.Service)
 	}
-	next := d.nextInRelease(Author{})
+	next := d.nextGenerationSameRollout(Author{})
 	next.Paused = true
 	return next, nil
 }
@@ -434,7 +430,7 @@ func Resume(d Desired) (Desired, error) {
 	if !d.Paused {
 		return Desired{}, naming.Invalidf("", "service %s is not paused", d.Service)
 	}
-	next := d.nextInRelease(Author{})
+	next := d.nextGenerationSameRollout(Author{})
 	next.Paused = false
 	return next, nil
 }

@@ -27,7 +27,7 @@ func fiveRevisions() (Desired, Catalog, []Revision) {
 	d := Desired{Service: "s", Generation: 7, Instances: 1, Template: template(3)}
 	c := Catalog{
 		Service: "s", Latest: "s-00003", LastRevision: 5, Traffic: []TrafficShare{{Revision: "s-00003", Percent: 100}},
-		Earlier: []PastPrimary{{Revision: "s-00002", Ended: time.Unix(60, 0)}, {Revision: "s-00001", Ended: time.Unix(30, 0)}},
+		PastPrimaries: []PastPrimary{{Revision: "s-00002", Ended: time.Unix(60, 0)}, {Revision: "s-00001", Ended: time.Unix(30, 0)}},
 	}
 	return d, c, revs
 }
@@ -103,30 +103,30 @@ func TestChooseRollback_SelectsPreviousRevision(t *testing.T) {
 		wantErr string
 	}{
 		"previous revision":  {want: "s-00002", reason: "before s-00003", warm: true},
-		"collected revision": {edit: func(c *Catalog, _ []Revision) { c.Earlier = c.Earlier[1:] }, want: "s-00001", reason: "before s-00003"},
+		"collected revision": {edit: func(c *Catalog, _ []Revision) { c.PastPrimaries = c.PastPrimaries[1:] }, want: "s-00001", reason: "before s-00003"},
 		"a canary": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
 		}, want: "s-00002", reason: "serves 90% of traffic alongside s-00003", warm: true},
 		"canary with an older past primary": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
-			c.Earlier = []PastPrimary{{Revision: "s-00001"}}
+			c.PastPrimaries = []PastPrimary{{Revision: "s-00001"}}
 		}, want: "s-00002", warm: true},
 		"canary without a past primary": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
-			c.Earlier = nil
+			c.PastPrimaries = nil
 		}, want: "s-00002", warm: true},
 		"too few instances to be warm": {edit: func(_ *Catalog, revs []Revision) { revs[1].Slots = nil }, want: "s-00002"},
 		"second rollback goes further back": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic[0].Revision = "s-00002"
-			c.Earlier = append([]PastPrimary{{Revision: "s-00003"}}, c.Earlier...)
+			c.PastPrimaries = append([]PastPrimary{{Revision: "s-00003"}}, c.PastPrimaries...)
 		}, want: "s-00001"},
 		"never rolls forward": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic[0].Revision = "s-00001"
-			c.Earlier = append([]PastPrimary{{Revision: "s-00003"}}, c.Earlier...)
+			c.PastPrimaries = append([]PastPrimary{{Revision: "s-00003"}}, c.PastPrimaries...)
 		}, wantErr: "found no revision that served before"},
 		"skips a failed revision":   {edit: func(_ *Catalog, revs []Revision) { revs[1].State = RevisionFailed }, want: "s-00001"},
 		"no serving revision":       {edit: func(c *Catalog, _ []Revision) { c.Traffic = nil }, wantErr: "no revision is serving yet"},
-		"the first revision":        {edit: func(c *Catalog, _ []Revision) { c.Earlier = nil }, wantErr: "found no revision that served before"},
+		"the first revision":        {edit: func(c *Catalog, _ []Revision) { c.PastPrimaries = nil }, wantErr: "found no revision that served before"},
 		"explicit revision":         {to: "s-00001", want: "s-00001", reason: "requested explicitly"},
 		"explicit failed revision":  {to: "s-00004", want: "s-00004", reason: "although its deploy failed"},
 		"pending revision":          {to: "s-00005", wantErr: "still being deployed"},
@@ -155,16 +155,16 @@ func TestChooseRollback_SelectsPreviousRevision(t *testing.T) {
 func TestRollback_PinsTrafficAndRestoresTemplate(t *testing.T) {
 	d, c, revs := fiveRevisions()
 	d.Traffic = []Target{{Percent: 100}, {Revision: "s-00003", Tag: "green"}}
-	d.Paused, d.Aborted = true, 3
+	d.Paused, d.AbortedGeneration = true, 3
 	choice, err := ChooseRollback(d, c, revs, "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	next := Rollback(d, c, choice, revs)
-	if next.Generation != 8 || next.Template.Command[0] != "r2" || fmt.Sprint(next.Traffic) != "[{s-00002 100 } {s-00003 0 green}]" || next.Paused || next.Aborted != 0 {
+	if next.Generation != 8 || next.Template.Command[0] != "r2" || fmt.Sprint(next.Traffic) != "[{s-00002 100 } {s-00003 0 green}]" || next.Paused || next.AbortedGeneration != 0 {
 		t.Errorf("%+v", next)
 	}
-	if next.Pinned() == "" {
+	if next.PinnedTrafficText() == "" {
 		t.Error("traffic is not pinned")
 	}
 	c.Traffic[0].Revision = "s-00002"
@@ -185,7 +185,7 @@ func TestAbort_RestoresServingState(t *testing.T) {
 	}
 	open := []saga.Record{{Kind: WorkDeploy, State: saga.Waiting, Subject: "s-00005", Generation: 7}}
 	next, err := Abort(d, c, revs, open)
-	if err != nil || next.Generation != 8 || next.Aborted != 7 || next.Template.Command[0] != "r3" || next.Paused {
+	if err != nil || next.Generation != 8 || next.AbortedGeneration != 7 || next.Template.Command[0] != "r3" || next.Paused {
 		t.Fatalf("%+v, %v", next, err)
 	}
 	if _, err := Abort(next, c, revs, open); !strings.Contains(inputErrorText(err), "already being aborted") {
@@ -203,7 +203,7 @@ func TestAbort_RestoresInstanceCount(t *testing.T) {
 	d.Instances, c.Instances = 5, 2
 	open := []saga.Record{{Kind: WorkScale, State: saga.Waiting, Generation: 7}}
 	next, err := Abort(d, c, revs, open)
-	if err != nil || next.Instances != 2 || next.Aborted != 7 || next.Template.Command[0] != d.Template.Command[0] {
+	if err != nil || next.Instances != 2 || next.AbortedGeneration != 7 || next.Template.Command[0] != d.Template.Command[0] {
 		t.Errorf("%+v, %v", next, err)
 	}
 	for _, reached := range []int{0, 5} {
@@ -250,12 +250,12 @@ func TestRequestedAt_IgnoresScaleRestartAndTraffic(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if moved.Generation != 7 || moved.RequestedAt() != 4 {
-		t.Errorf("generation = %d, RequestedAt = %d; want 7, 4", moved.Generation, moved.RequestedAt())
+	if moved.Generation != 7 || moved.RolloutGeneration() != 4 {
+		t.Errorf("generation = %d, RolloutGeneration = %d; want 7, 4", moved.Generation, moved.RolloutGeneration())
 	}
 	again, err := Deploy(&moved, "s", DeployEdit{Template: d.Template}, Catalog{}, nil)
-	if err != nil || again.RequestedAt() != 8 {
-		t.Errorf("RequestedAt after Deploy = %d, %v; want 8", again.RequestedAt(), err)
+	if err != nil || again.RolloutGeneration() != 8 {
+		t.Errorf("RolloutGeneration after Deploy = %d, %v; want 8", again.RolloutGeneration(), err)
 	}
 }
 

@@ -23,23 +23,23 @@ func (t Template) Digest(key string) string {
 	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
 }
 
-// UpToDate reports whether deploying next would change nothing: it equals the current desired state
-// old (including Force), old has been applied, and the serving revisions use its template.
-func UpToDate(old *Desired, next Desired, catalog Catalog, revs []Revision) bool {
-	if old == nil || old.Deleted || catalog.NeedsOperator != "" {
+// UpToDate reports whether a deploy would change nothing, because the requested state equals the
+// current desired state and is already rolled out. current is nil for a new service.
+func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revision) bool {
+	if current == nil || current.Deleted || catalog.NeedsOperator != "" {
 		return false
 	}
-	if !sameIntent(*old, next) || catalog.ObservedGeneration != old.Generation {
+	if !sameIntent(*current, requested) || catalog.ObservedGeneration != current.Generation {
 		return false
 	}
 	serves := func(name string) bool {
 		r, known := findRevision(revs, name)
-		return known && r.Template.equal(next.Template)
+		return known && r.Template.equal(requested.Template)
 	}
-	if next.Pinned() == "" && slices.ContainsFunc(catalog.Traffic, func(p TrafficShare) bool { return p.Percent > 0 && !serves(p.Revision) }) {
+	if requested.PinnedTrafficText() == "" && slices.ContainsFunc(catalog.Traffic, func(p TrafficShare) bool { return p.Percent > 0 && !serves(p.Revision) }) {
 		return false
 	}
-	return len(catalog.Traffic) > 0 && serves(catalog.Latest) && !next.Paused
+	return len(catalog.Traffic) > 0 && serves(catalog.Latest) && !requested.Paused
 }
 
 // sameIntent reports whether a and b request the same state, ignoring author and generation.
@@ -54,8 +54,8 @@ func (t Template) equal(o Template) bool {
 	return reflect.DeepEqual(t.clone(), o.clone())
 }
 
-// Serving describes which revisions receive traffic, as in "web-00002 serves all traffic".
-func (c Catalog) Serving() string {
+// TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".
+func (c Catalog) TrafficSummary() string {
 	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
 	switch len(parts) {
 	case 0:

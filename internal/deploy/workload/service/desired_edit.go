@@ -32,32 +32,31 @@ type DeployEdit struct {
 	Author
 }
 
-// Deploy returns the desired state that results from applying request e to old, or an error if e is
-// invalid. If old is nil or marked as deleted, it creates the named service. catalog is the service's
-// last applied state, and revs are its revisions.
-func Deploy(old *Desired, name string, e DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
+// Deploy validates a deploy request and returns the resulting desired state. If current is nil or
+// marked as deleted, it creates the named service.
+func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
 	next := Desired{Service: name, Generation: 1, Instances: 1}
-	if old != nil {
-		if next.Generation = old.Generation + 1; !old.Deleted {
-			next = old.LastSuccessful(catalog, revs).next(e.Author)
-			next.PreviousSettings = old.servingSettings(catalog, revs)
+	if current != nil {
+		if next.Generation = current.Generation + 1; !current.Deleted {
+			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
+			next.PreviousSettings = current.servingSettings(catalog, revs)
 		}
-		next.RestartGeneration = old.RestartGeneration
+		next.RestartGeneration = current.RestartGeneration
 	}
-	next.By, next.At = e.By, e.At
-	next.Paused, next.Aborted = false, 0 // these applied to the previous rollout
-	next.Template = e.Template.clone()
-	if e.Instances != 0 {
-		next.Instances = e.Instances
+	next.By, next.At = request.By, request.At
+	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
+	next.Template = request.Template.clone()
+	if request.Instances != 0 {
+		next.Instances = request.Instances
 	}
-	if e.Force != "" {
-		next.Force = e.Force
+	if request.Force != "" {
+		next.Force = request.Force
 	}
 	var err error
-	if next.HostNames, err = normalizeHostNames(name, e.HostNames); err != nil {
+	if next.HostNames, err = normalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}
-	if err := next.setTraffic(e, catalog); err != nil {
+	if err := next.applyTrafficFlags(request, catalog); err != nil {
 		return Desired{}, err
 	}
 	return next, next.Validate()
@@ -80,8 +79,8 @@ func normalizeHostNames(service string, names []string) ([]string, error) {
 	return slices.Compact(out), nil
 }
 
-// setTraffic applies e.NoTraffic and e.Tag to the traffic targets.
-func (d *Desired) setTraffic(e DeployEdit, catalog Catalog) error {
+// applyTrafficFlags applies e.NoTraffic and e.Tag to the traffic targets.
+func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
 	if e.NoTraffic && e.Template.Handover == HandoverExclusive {
 		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision", HandoverExclusive)
 	}
@@ -147,8 +146,8 @@ func (d *Desired) tagLatest(tag string) {
 }
 
 // Scale returns the next generation of d with n instances.
-func (d Desired) Scale(n int, a Author) (Desired, error) {
-	next := d.nextInRelease(a)
+func (d Desired) Scale(n int, author Author) (Desired, error) {
+	next := d.nextGenerationSameRollout(author)
 	next.Instances = n
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
@@ -158,40 +157,42 @@ func (d Desired) Scale(n int, a Author) (Desired, error) {
 }
 
 // Restart returns the next generation of d, in which every instance is replaced.
-func (d Desired) Restart(a Author) Desired {
-	next := d.nextInRelease(a)
+func (d Desired) Restart(author Author) Desired {
+	next := d.nextGenerationSameRollout(author)
 	next.RestartGeneration++
 	return next
 }
 
 // Delete returns the next generation of d, marked as deleted. Its settings remain for display.
-func (d Desired) Delete(a Author) Desired {
-	next := d.next(a)
+func (d Desired) Delete(author Author) Desired {
+	next := d.nextGeneration(author)
 	next.Deleted = true
 	return next
 }
 
-// next returns a copy of d with the generation incremented.
-func (d Desired) next(a Author) Desired {
+// nextGeneration returns a copy of d with the generation incremented. It counts as a new rollout
+// request, which allows a failed deploy to run again.
+func (d Desired) nextGeneration(author Author) Desired {
 	n := d
 	n.Generation++
 	n.RequestedGeneration = 0
-	n.By, n.At = a.By, a.At
+	n.By, n.At = author.By, author.At
 	n.Template = d.Template.clone()
 	n.HostNames = slices.Clone(d.HostNames)
 	n.Traffic = slices.Clone(d.Traffic)
 	return n
 }
 
-// nextInRelease increments d's generation for a change that is not a new deploy, such as scaling.
-func (d Desired) nextInRelease(a Author) Desired {
-	n := d.next(a)
-	n.RequestedGeneration = d.RequestedAt()
+// nextGenerationSameRollout increments the generation for a change, such as scaling, that must not
+// retry a failed deploy.
+func (d Desired) nextGenerationSameRollout(author Author) Desired {
+	n := d.nextGeneration(author)
+	n.RequestedGeneration = d.RolloutGeneration()
 	return n
 }
 
-// RequestedAt returns the generation of the last deploy, rollback, retry or abort.
-func (d Desired) RequestedAt() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
+// RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.
+func (d Desired) RolloutGeneration() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
 
 func (t Template) clone() Template {
 	t.Command = slices.Clone(t.Command)
@@ -202,9 +203,9 @@ func (t Template) clone() Template {
 	return t
 }
 
-// Pinned describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
+// PinnedTrafficText describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
 // returns "" if any traffic follows the latest revision.
-func (d Desired) Pinned() string {
+func (d Desired) PinnedTrafficText() string {
 	var shares []string
 	for _, t := range d.Traffic {
 		if t.Revision == "" && t.Percent > 0 {
@@ -216,3 +217,54 @@ func (d Desired) Pinned() string {
 	}
 	return strings.Join(shares, ", ")
 }
+
+// Settings is the part of the desired state that can change without creating a new revision.
+type Settings struct {
+	Instances int      `json:"instances"`
+	HostNames []string `json:"hostNames,omitempty"`
+	Traffic   []Target `json:"traffic,omitempty"`
+}
+
+func (d Desired) settings() *Settings {
+	return &Settings{Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic)}
+}
+
+// withSettings returns d with s applied. If s is nil, d is unchanged.
+func (d Desired) withSettings(s *Settings) Desired {
+	if s != nil {
+		d.Instances, d.HostNames, d.Traffic = s.Instances, slices.Clone(s.HostNames), slices.Clone(s.Traffic)
+	}
+	return d
+}
+
+// rolloutPending reports whether d asks for a new revision to replace the latest deployed one.
+func (d Desired) rolloutPending(c Catalog, revs []Revision) bool {
+	latest, ok := findRevision(revs, c.Latest)
+	return ok && (latest.Force != d.Force || !latest.Template.equal(d.Template))
+}
+
+// servingSettings returns the settings of the serving revision, or nil if there is none.
+func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
+	switch _, serves := findRevision(revs, c.Latest); {
+	case !serves:
+		return nil
+	case d.PreviousSettings != nil && d.rolloutPending(c, revs):
+		return d.PreviousSettings
+	}
+	return d.settings()
+}
+
+// DesiredFor returns the desired state as it applies to the named revision. If the revision does not
+// have the desired template, it keeps the instance count, host names and traffic from before the
+// pending deploy.
+func (s *Snapshot) DesiredFor(revision string) Desired {
+	d := s.Desired.Value
+	if r := s.Revision(revision); r.Exists() && !s.matchesDesired(r.Value) {
+		return d.withSettings(d.PreviousSettings)
+	}
+	return d
+}
+
+// EffectiveDesired returns the desired state to enforce now. A deploy's changes to the instance
+// count, host names and traffic take effect only once it succeeds.
+func (s *Snapshot) EffectiveDesired() Desired { return s.DesiredFor(s.EffectiveLatestRevision()) }

@@ -39,22 +39,22 @@ func (f DeployFlags) Merge(base *Desired) (Template, []string, error) {
 	if err := f.mergeEnv(&t); err != nil {
 		return Template{}, nil, err
 	}
-	set(&t.Dir, f.Dir)
-	set(&t.ReadyPath, f.ReadyPath)
-	set(&t.User, f.User)
-	set(&t.Concurrency, f.Concurrency)
-	set(&t.RequestTimeout, f.RequestTimeout)
-	set(&t.Drain, f.Drain)
-	set(&t.ReadyTimeout, f.ReadyTimeout)
+	setIfNonNil(&t.Dir, f.Dir)
+	setIfNonNil(&t.ReadyPath, f.ReadyPath)
+	setIfNonNil(&t.User, f.User)
+	setIfNonNil(&t.Concurrency, f.Concurrency)
+	setIfNonNil(&t.RequestTimeout, f.RequestTimeout)
+	setIfNonNil(&t.Drain, f.Drain)
+	setIfNonNil(&t.ReadyTimeout, f.ReadyTimeout)
 	if f.HostNames != nil {
 		hosts = slices.DeleteFunc(slices.Clone(f.HostNames), func(h string) bool { return h == "" })
 	}
 	return t, hosts, nil
 }
 
-func set[T any](to *T, given *T) {
-	if given != nil {
-		*to = *given
+func setIfNonNil[T any](dst *T, src *T) {
+	if src != nil {
+		*dst = *src
 	}
 }
 

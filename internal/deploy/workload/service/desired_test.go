@@ -246,7 +246,7 @@ func TestDeploy_ChangesTrafficOnlyOnRequest(t *testing.T) {
 
 func TestDesired_EditsReturnNextGeneration(t *testing.T) {
 	old := Desired{Service: "hello", Generation: 7, Instances: 2, Template: validTemplate(), HostNames: []string{"a.example"}}
-	before := old.next(Author{})
+	before := old.nextGeneration(Author{})
 	before.Generation = 7
 	at := Author{By: "ann", At: time.Unix(1, 0)}
 	scaled, err := old.Scale(5, at)
@@ -354,7 +354,7 @@ func TestCatalog_ServingText(t *testing.T) {
 		"hello-00001 serves all traffic":                 catalogWith(TrafficShare{Revision: "hello-00001", Percent: 100}, TrafficShare{Revision: "hello-00002", Tag: "x"}),
 		"hello-00001 serves 90%, hello-00002 serves 10%": catalogWith(TrafficShare{Revision: "hello-00001", Percent: 90}, TrafficShare{Revision: "hello-00002", Percent: 10}),
 	} {
-		if got := c.Serving(); got != want {
+		if got := c.TrafficSummary(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

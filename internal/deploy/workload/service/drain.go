@@ -48,12 +48,12 @@ func (w *World) placementError() error {
 
 // CheckCapacity returns an error if no host accepts new instances.
 func (w *World) CheckCapacity() error {
-	_, err := pickHost(nil, w)
+	_, err := pickHostForNewSlot(nil, w)
 	return err
 }
 
-// SlotsOnDrainingHosts returns the instances to move off draining hosts, or nil if no other host has
-// room. If r forbids overlap, unreachable hosts are skipped, as they cannot confirm a stop.
+// SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no host accepts new
+// instances. If r is [MayRouteToRevision.Exclusive], it skips unreachable hosts, which cannot confirm a stop.
 func (r Revision) SlotsOnDrainingHosts(w *World) []Slot {
 	out := filter(r.Slots, func(s Slot) bool {
 		return w.DrainReason(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Reachable())
@@ -71,11 +71,13 @@ func (r Revision) slotsExcept(slots []Slot) []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(slots, s) })
 }
 
-// RetainedSlots returns r's instance placements, except those that must move off draining hosts.
-func (r Revision) RetainedSlots(w *World) []Slot { return r.slotsExcept(r.SlotsOnDrainingHosts(w)) }
+// SlotsStayingInPlace returns r's slots, except those that must move off draining hosts.
+func (r Revision) SlotsStayingInPlace(w *World) []Slot {
+	return r.slotsExcept(r.SlotsOnDrainingHosts(w))
+}
 
 // Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
-// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining].
+// draining hosts do not count toward n, but keep serving until [MayRouteToRevision.EvictDraining].
 func (r Revision) Resize(n int, w *World) (Revision, error) {
 	r = r.EvictLost(w)
 	drains := r.SlotsOnDrainingHosts(w)

@@ -9,16 +9,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// displaced reports whether r must stay stopped because another revision has the traffic and one of
-// the two forbids running alongside other revisions.
-func (s *Snapshot) displaced(r Revision) bool {
+// mustStayStopped reports whether r is forbidden to run alongside the revision that has the most
+// traffic. That is the case if either one uses [HandoverExclusive].
+func (s *Snapshot) mustStayStopped(r Revision) bool {
 	primary := Primary(s.Catalog.Value.Traffic)
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
 }
 
-// Predecessors returns the service's processes that are not current instances of r. If revisions must
-// not overlap, these have to exit before r starts. Processes on retired hosts are assumed to have
-// exited.
+// Predecessors returns the service's running processes that are not in r's current slots. With
+// [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
 func (r Revision) Predecessors(w *World) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(w.ByService[r.Service]), func(i fleet.Instance) bool {
 		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
@@ -28,20 +27,20 @@ func (r Revision) Predecessors(w *World) []fleet.Instance {
 	})
 }
 
-// exclusiveStrayAfter is how long an unassigned process may run in a service that forbids overlap.
-// The delay lets the host report that the process is already stopping, because a second stop command
-// would override its drain timeout.
-const exclusiveStrayAfter = 2 * time.Second
+// exclusiveStrayGracePeriod is how long a process without a slot may run if its service allows only
+// one revision at a time. It gives the host time to report that the process is already draining.
+// Stopping such a process again would override its drain timeout.
+const exclusiveStrayGracePeriod = 2 * time.Second
 
-// strayDelay returns how long the unassigned process i may keep running before it is stopped.
-func (f strayFinder) strayDelay(i fleet.Instance) time.Duration {
+// gracePeriod returns how long process i, which has no slot, may run before it is stopped.
+func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 	switch primary := f.s.Revision(Primary(f.s.Catalog.Value.Traffic)).Value; {
-	case f.s.startBlocked(primary, f.w):
+	case f.s.startBlockedByRestore(primary, f.w):
 		return 0 // requests are queued until the strays have stopped
 	case primary.Exclusive() && i.State != fleet.InstanceDraining:
-		return exclusiveStrayAfter
+		return exclusiveStrayGracePeriod
 	}
-	return StrayAfter
+	return StrayGracePeriod
 }
 
 // ReplaceSlots marks each instance in old to be stopped, and places a new one on the same host.
@@ -56,8 +55,8 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 	return r
 }
 
-// CheckExclusive rejects a deploy that must stop the old revisions before it starts the new one, if
-// traffic or a tag is still pinned to one of them.
+// CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.
+// This happens with [HandoverExclusive], which stops old revisions before it starts the new one.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	primary, _ := findRevision(revs, Primary(c.Traffic))
 	if !d.rolloutPending(c, revs) || d.Template.Handover != HandoverExclusive && !primary.Exclusive() {
@@ -65,10 +64,10 @@ func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	}
 	for _, t := range d.Traffic {
 		r, pinned := findRevision(revs, t.Revision)
-		rollback := d.pinnedTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
+		rollback := d.pinsAllTrafficTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
 			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
-				"traffic is pinned to %s, which an exclusive handover must stop; nothing was changed",
+				"traffic is pinned to %s, which must stop before the new revision starts (handover: exclusive); nothing was changed",
 				r.Name)
 		}
 	}
@@ -86,8 +85,8 @@ func (d Desired) UnpinCommand() string {
 	return command
 }
 
-// planLostExclusive asks for an operator if an instance that must not overlap with its replacement
-// may still be running on an unreachable or revoked host.
+// planLostExclusive alerts the operator if an instance on an unreachable or revoked host cannot be
+// replaced. With [HandoverExclusive], a replacement must not start while the instance may still run.
 func (p planner) planLostExclusive() Work {
 	r := p.s.Revision(Primary(p.s.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {

@@ -17,7 +17,7 @@ type SlotExit struct {
 	Slot       Slot
 	Revision   Revision
 	New        int    // exits since the last event
-	Total      int    // exits under the current assignment
+	Total      int    // exits since the last requested restart
 	LastStatus string // description of the most recent exit
 }
 
@@ -37,13 +37,13 @@ func (e SlotExit) Text() string {
 // It covers only deployed revisions, because a deploy in progress reports its own exits.
 func (s *Snapshot) UnrecordedExits(w *World) []SlotExit {
 	var out []SlotExit
-	for _, r := range s.Serving() {
+	for _, r := range s.ActiveRevisions() {
 		for _, slot := range r.Value.Slots {
 			i, all, ok := latestProcess(r.Value.Processes(slot.ID, w), slot.Host)
 			if !ok {
 				continue
 			}
-			if n := w.NewExits(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
+			if n := w.ExitsToRecord(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
 				out = append(out, SlotExit{Slot: slot, Revision: r.Value, New: n, Total: all, LastStatus: lastExitText(i)})
 			}
 		}
@@ -74,6 +74,7 @@ func lastExitText(i fleet.Instance) string {
 	return i.PreviousExit
 }
 
+// planExitEvents plans to add unexpected process exits to the service's event history.
 func (p planner) planExitEvents() Work {
 	if !slices.ContainsFunc(p.w.ByService[p.s.Service], func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
 		return Work{} // fast path

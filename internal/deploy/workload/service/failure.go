@@ -20,7 +20,7 @@ const (
 const (
 	FailureHostUnreachable saga.Code = "HostUnreachable"
 	FailureHostError       saga.Code = "HostError"       // for example, a full disk or no free port
-	FailureTrafficConflict saga.Code = "TrafficConflict" // pinned traffic blocks an exclusive revision
+	FailureTrafficConflict saga.Code = "TrafficConflict" // traffic targets revisions that cannot run together
 )
 
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
@@ -41,11 +41,11 @@ func FailedReleaseHint(service string, code saga.Code) string {
 // failedSinceRequest reports whether saga r failed because of the deployed program or its settings,
 // and no deploy, rollback, retry or abort has been requested since.
 func (d Desired) failedSinceRequest(r saga.Record) bool {
-	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RequestedAt()
+	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RolloutGeneration()
 }
 
-// BlockedBy reports whether operation r blocks further rollout: it failed because of the program or
-// its settings, and the operator has not yet retried, replaced or aborted it.
+// BlockedBy reports whether saga r blocks further rollout. It does if it failed because of the
+// program or its settings, until the operator retries, replaces or aborts it.
 func (d Desired) BlockedBy(r saga.Record) bool {
 	return d.failedSinceRequest(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
 }
@@ -67,8 +67,8 @@ func (s *Snapshot) IsFailedRelease(revision string) bool {
 	})
 }
 
-// failedGeneration returns the newest generation that failed because of the program or its settings
-// since the last deploy, rollback, retry or abort, or zero. Failed traffic changes count too.
+// failedGeneration returns the newest generation that failed because of the program or its settings,
+// or zero. It ignores failures from before the last deploy, rollback, retry or abort.
 func (s *Snapshot) failedGeneration() (generation int32) {
 	for _, r := range s.Sagas {
 		if s.Desired.Value.failedSinceRequest(r.Value) {
@@ -78,7 +78,7 @@ func (s *Snapshot) failedGeneration() (generation int32) {
 	return generation
 }
 
-func (p planner) trafficFailed() bool {
+func (p planner) lastTrafficChangeFailed() bool {
 	return slices.ContainsFunc(p.s.Sagas, func(r Doc[saga.Record]) bool {
 		return r.Value.Kind == WorkTraffic && p.s.Desired.Value.BlockedBy(r.Value)
 	})
@@ -107,14 +107,14 @@ func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 	}
 	if !slices.ContainsFunc(sagas, func(r saga.Record) bool {
 		rollout := r.Kind == WorkDeploy || r.Kind == WorkTraffic
-		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.Aborted
+		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.AbortedGeneration
 		return d.BlockedBy(r) || rollout && backingOff
 	}) {
 		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
 			"service %s has no failed deploy to retry", d.Service)
 	}
-	next := d.next(Author{})
-	next.Paused, next.Aborted = false, 0
+	next := d.nextGeneration(Author{})
+	next.Paused, next.AbortedGeneration = false, 0
 	return next, nil
 }
 

@@ -12,8 +12,8 @@ type HealthState string
 const (
 	HealthUnknown  HealthState = "unknown"
 	HealthReady    HealthState = "ready"    // every desired instance is healthy
-	HealthDegraded HealthState = "degraded" // some are
-	HealthDown     HealthState = "down"     // none is
+	HealthDegraded HealthState = "degraded" // only some instances are healthy
+	HealthDown     HealthState = "down"     // no instance is healthy
 )
 
 // HealthReason is the main cause of a HealthState. Its values are part of the API.
@@ -39,8 +39,8 @@ const (
 	InstanceHealthy
 )
 
-// Health is the status model behind every command that shows how a service is doing. Each desired
-// instance is in exactly one of the four counts.
+// Health summarizes a service's instances for status output. Each desired instance is in exactly one
+// of the four counts.
 type Health struct {
 	Healthy, Unhealthy, Unreachable, Pending int
 	// UnreachableHosts are the hosts of the unreachable instances, sorted.
@@ -103,9 +103,9 @@ func (h *Health) State() (HealthState, HealthReason) {
 	return HealthReady, ""
 }
 
-// DeployedHealth computes the health of the revisions that have traffic. It counts instances from the
-// store, so those on hosts that have not connected yet count as unreachable. verdicts holds health
-// check results by instance ID; an instance without one is healthy if it is live.
+// DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
+// not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
+// verdict counts as healthy.
 func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[string]InstanceHealth) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {

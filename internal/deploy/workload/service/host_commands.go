@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// DetailWithPreviousExit appends before, the previous process's exit status (if any), to the status
-// text detail. Otherwise a crash-looping program that has just restarted would show no error.
-func DetailWithPreviousExit(detail, before string) string {
-	if before == "" {
+// DetailWithPreviousExit appends the previous process's exit status, if any, to a status text.
+// Without it, a crash-looping program that has just restarted would show no error.
+func DetailWithPreviousExit(detail, previousExit string) string {
+	if previousExit == "" {
 		return detail
 	}
-	before = "previous exit: " + before
+	previousExit = "previous exit: " + previousExit
 	if detail == "" {
-		return before
+		return previousExit
 	}
-	return detail + "; " + before
+	return detail + "; " + previousExit
 }
 
 // ExitText returns the exit status followed by the last line of output.
@@ -57,9 +57,9 @@ type Stop struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Release allows a host that is shutting down to exit. Either the host is Empty, or Reason explains
-// why its instances cannot be moved first.
-type Release struct {
+// ExitPermission allows a host that is shutting down to exit. Empty is true if the host has no
+// instances left. Otherwise, Reason explains why they cannot be moved first.
+type ExitPermission struct {
 	Empty  bool
 	Reason string
 }
@@ -71,8 +71,8 @@ type LogQuery struct {
 	Tail     int    // lines per instance; zero means 100
 	Follow   bool
 	Revision string // empty means every revision
-	// Retained lists revisions, by UID, whose saved logs from stopped instances are included.
-	Retained []string
+	// SavedLogRevisionUIDs selects the revisions whose stopped instances' logs are also returned.
+	SavedLogRevisionUIDs []string
 }
 
 // LogLine is one line of an instance's output.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // ErrNoHost indicates that placement failed because no host is connected.
@@ -19,7 +20,7 @@ var ErrNoHost = errors.New("no host is connected")
 func (r Revision) Grow(n int, w *World) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
 	for len(r.Slots) < n {
-		h, err := pickHost(r.Slots, w)
+		h, err := pickHostForNewSlot(r.Slots, w)
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
@@ -75,9 +76,8 @@ func GatewaysByHost(gateways []KnownGateway) map[string]string {
 	return out
 }
 
-// ReachableOnlyVia returns a gateway that the host is connected to while it is partitioned from the
-// control plane, or "" otherwise. Such a host's instances keep serving, but cannot be stopped or
-// replaced.
+// ReachableOnlyVia names a gateway that can reach the host although the control plane cannot, or
+// returns "". Such a host's instances keep serving, but cannot be stopped or replaced.
 func (w *World) ReachableOnlyVia(host string) string {
 	if h := w.Hosts[host]; h.Reachable() || h.Left || w.Revoked[host] {
 		return ""
@@ -94,8 +94,8 @@ func (w *World) IsRetired(host string) bool {
 	return w.Retired != nil && w.Retired(host) && !w.Hosts[host].Connected
 }
 
-// SlotsOnLostHosts returns the instances to move off lost hosts, or nil if no host is reachable. They
-// may still be running, so if r forbids overlap, they move only once their host is retired.
+// SlotsOnLostHosts returns the slots to move off lost hosts, or nil if no host is reachable. If r is
+// [MayRouteToRevision.Exclusive], only retired hosts count, because the others may still run its instances.
 func (r Revision) SlotsOnLostHosts(w *World) []Slot {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), fleet.HostState.Reachable) {
 		return nil
@@ -116,8 +116,8 @@ func (r Revision) EvictLost(w *World) Revision {
 	return r
 }
 
-func pickHost(slots []Slot, w *World) (fleet.Host, error) {
-	zones, hosts := countSlots(slots)
+func pickHostForNewSlot(existingSlots []Slot, w *World) (fleet.Host, error) {
+	zones, hosts := countSlots(existingSlots)
 	var best *fleet.HostState
 	for _, h := range w.Hosts {
 		if !h.Reachable() || w.UnschedulableReason(h.Name) != "" {
@@ -174,9 +174,8 @@ func RevokedHostAdvice(host string) string {
 		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
 }
 
-// SlotsToRebalance returns the instances to move so that the revision is spread evenly over zones and
-// hosts, for example after an outage. It returns nil if the revision forbids overlapping instances,
-// or if any of its hosts is unreachable or draining.
+// SlotsToRebalance returns the slots to move to spread r evenly over zones and hosts. It returns nil
+// if r is [MayRouteToRevision.Exclusive], or if any of its hosts is unreachable or draining.
 func (r Revision) SlotsToRebalance(w *World) []Slot {
 	if r.Exclusive() {
 		return nil
@@ -190,7 +189,7 @@ func (r Revision) SlotsToRebalance(w *World) []Slot {
 	for range r.Slots {
 		shrunk := r.Shrink(len(r.Slots) - 1)
 		from := shrunk.Leaving[len(shrunk.Leaving)-1]
-		to, err := pickHost(shrunk.Slots, w)
+		to, err := pickHostForNewSlot(shrunk.Slots, w)
 		if err != nil || !r.improvesSpread(from, to) {
 			break
 		}
@@ -202,12 +201,12 @@ func (r Revision) SlotsToRebalance(w *World) []Slot {
 
 // improvesSpread reports whether moving the slot reduces the imbalance between zones, or between
 // hosts in one zone.
-func (r Revision) improvesSpread(from Slot, to fleet.Host) bool {
+func (r Revision) improvesSpread(slot Slot, newHost fleet.Host) bool {
 	zones, hosts := countSlots(r.Slots)
-	if from.Zone != to.Zone {
-		return zones[from.Zone]-zones[to.Zone] >= 2
+	if slot.Zone != newHost.Zone {
+		return zones[slot.Zone]-zones[newHost.Zone] >= 2
 	}
-	return hosts[from.Host]-hosts[to.Name] >= 2
+	return hosts[slot.Host]-hosts[newHost.Name] >= 2
 }
 
 // SpreadWarnings returns a warning if the revision's instances could be spread more evenly.
@@ -219,10 +218,47 @@ func (r Revision) SpreadWarnings(w *World) alert.List {
 	_, hosts := countSlots(r.Slots)
 	rest := r
 	rest.Slots = r.slotsExcept(moves[:1])
-	to, err := pickHost(rest.Slots, w)
+	to, err := pickHostForNewSlot(rest.Slots, w)
 	if err != nil {
 		return nil
 	}
 	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
 		"Run `fairlead restart {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
+}
+
+// ActiveSlots returns the slots that may receive the revision's traffic and use its identity. These
+// are the current slots, and outgoing ones whose replacements are not ready yet.
+func (r Revision) ActiveSlots() []Slot {
+	awaiting := func(s Slot) bool { return slices.Contains(r.AwaitingReplacement, s.ID) }
+	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
+}
+
+// RevokedSlots returns the slots that must no longer receive traffic from route: removed slots, and
+// slots on excluded hosts. activeExcluded reports whether an excluded host has an active slot.
+func (s *Snapshot) RevokedSlots(
+	route routetable.Route, excluded func(host string) bool,
+) (revoked []routetable.SlotRange, activeExcluded bool) {
+	for _, doc := range s.Revisions {
+		r := doc.Value
+		if !RoutesTo(route, r.Name) {
+			continue
+		}
+		bounds := []int{r.NextIndex}
+		for _, slot := range r.ActiveSlots() {
+			if excluded(slot.Host) {
+				activeExcluded = true
+			} else if index, ok := routetable.SlotIndex(r.Name, slot.ID); ok {
+				bounds = append(bounds, index)
+			}
+		}
+		slices.Sort(bounds)
+		start := 0
+		for _, end := range bounds {
+			if start < end {
+				revoked = append(revoked, routetable.SlotRange{Revision: r.Name, Start: start, End: end})
+			}
+			start = end + 1
+		}
+	}
+	return revoked, activeExcluded
 }

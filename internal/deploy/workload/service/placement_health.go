@@ -26,7 +26,7 @@ func (r Revision) slotEjected(s Slot, w *World) bool {
 	return some
 }
 
-// ShrinkEjectedFirst is like [Revision.Shrink], but starts with the instances that were taken out of
+// ShrinkEjectedFirst is like [MayRouteToRevision.Shrink], but starts with the instances that were taken out of
 // rotation as unhealthy, newest first.
 func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
 	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
@@ -61,8 +61,8 @@ func (r Revision) healthRank(s Slot, w *World) int {
 // minEjectedPerHost is how many instances must be unhealthy before their host is suspected.
 const minEjectedPerHost = 2
 
-// UnhealthyHosts returns an alert message, keyed by host, for each host whose live instances were all
-// taken out of rotation as unhealthy while their services are healthy elsewhere.
+// UnhealthyHosts returns an alert message for each suspect host, keyed by name. A host is suspect if
+// all of its live instances are ejected, although one of their services is healthy elsewhere.
 func (w *World) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
 	if w.Ejected == nil {

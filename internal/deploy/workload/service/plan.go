@@ -9,35 +9,39 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 )
 
-// Kinds of work, and the planner's limits. Work that runs as a saga uses the saga's kind.
+// Values of Work.Kind. Work that runs as a saga uses the saga's kind.
 const (
-	WorkNone            = ""
-	WorkDeploy          = "deploy"
-	WorkTraffic         = "traffic"
-	WorkScale           = "scale"
-	WorkRestart         = "restart"
-	WorkDelete          = "delete"
-	WorkCollect         = "collect"
-	WorkRoutes          = "repair-routes" // republish the last successfully applied routes
-	WorkSlots           = "repair-slots"  // reassign slots that are missing on their hosts
-	WorkObserve         = "observe"       // mark the desired state as applied
-	WorkTrim            = "trim"          // delete history beyond the retention limits
-	WorkDropRoutes      = "drop-routes"   // remove a deleted service's routes record
-	WorkClaims          = "claims"        // release unused host names
-	CollectAfter        = 10 * time.Second
-	maxCollectBacklog   = 10 // with more unused revisions, cleanup runs before deploys
+	WorkNone             = ""
+	WorkDeploy           = "deploy"
+	WorkTraffic          = "traffic"
+	WorkScale            = "scale"
+	WorkRestart          = "restart"
+	WorkDelete           = "delete"
+	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
+	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
+	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkMarkApplied      = "observe"        // mark the desired state as applied
+	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
+	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record
+	WorkReleaseHostNames = "claims"         // release unused host names
+	WorkRecordExits      = "record-exits"   // add events for unexpected exits
+	WorkStopStrays       = "stop-strays"    // stop processes that have no slot
+	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
+	WorkMoveWarm         = "move-warm"      // move the revision kept for a rollback to other hosts
+	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
+	WorkAdopt            = "adopt"          // move a waiting deploy to a newer generation
+)
+
+// Cleanup delays and history limits, per service.
+const (
+	CollectAfter        = 10 * time.Second // how long a revision must be unused before it is stopped
+	StrayGracePeriod    = time.Minute      // how long a process without a slot may keep running
+	maxCollectBacklog   = 10               // with more unused revisions, cleanup runs before deploys
 	MaxRetiredRevisions = 20
 	MaxFinishedSagas    = 20
 	MaxEvents           = 500
-	historySlack        = 5
-	eventSlack          = 50
-	WorkRecordExits     = "record-exits"   // add events for unexpected exits
-	WorkStrays          = "stop-strays"    // stop processes that have no slot
-	WorkExpireWarm      = "expire-warm"    // stop keeping the previous revision for a rollback
-	WorkMoveWarm        = "move-warm"      // move that revision off lost or draining hosts
-	WorkNeedsOperator   = "needs-operator" // set or clear Catalog.NeedsOperator
-	WorkAdopt           = "adopt"          // move a waiting deploy to a newer generation
-	StrayAfter          = time.Minute
+	historySlack        = 5  // extra revisions or sagas allowed, so that deletes are batched
+	eventSlack          = 50 // extra events allowed, so that deletes are batched
 )
 
 // Work is the next action for a service's worker.
@@ -45,10 +49,10 @@ type Work struct {
 	Kind string
 	// Saga is the saga to resume, if any.
 	Saga saga.Record
-	// Version is Saga's version in the store. Zero starts a new saga.
-	Version  uint64
-	Revision string
-	Reason   string
+	// SagaVersion is Saga's version in the store. Zero starts a new saga.
+	SagaVersion uint64
+	Revision    string
+	Reason      string
 	// NeedsOperator describes a problem that requires manual action. Work may proceed despite it.
 	NeedsOperator string
 }
@@ -56,9 +60,9 @@ type Work struct {
 // Plan returns the next work for a service, based only on its arguments. The priority order is
 // deletion, open sagas, requested changes, repairs, and cleanup.
 func Plan(s *Snapshot, w *World) Work {
-	work := planner{s, w}.plan()
+	work := planner{s, w}.nextWork()
 	if recorded := s.Catalog.Value.NeedsOperator; work.Kind == WorkNone && s.Catalog.Exists() && recorded != work.NeedsOperator {
-		work.Kind, work.Reason = WorkNeedsOperator, "the NeedsOperator alert changed"
+		work.Kind, work.Reason = WorkNeedsOperator, "a problem that needs an operator appeared, changed or was resolved"
 	}
 	return work
 }
@@ -69,7 +73,7 @@ type planner struct {
 	w *World
 }
 
-func (p planner) plan() Work {
+func (p planner) nextWork() Work {
 	if reason := p.s.corruptRecordMessage(); reason != "" {
 		return Work{NeedsOperator: reason}
 	}
@@ -79,13 +83,13 @@ func (p planner) plan() Work {
 	if !p.s.Desired.Exists() {
 		return p.planLeftovers()
 	}
-	if work, blocking := p.planOpen(); blocking {
+	if work, blocking := p.planResumeSaga(); blocking {
 		return work
 	}
 	needs := ""
 	for _, next := range []func() Work{
-		p.planLostExclusive, p.planDeployAfterCleanup, p.planTraffic, p.planScale, p.planRestart, p.planObserve,
-		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planCollect, p.planStrays, p.planClaims, p.planTrim,
+		p.planLostExclusive, p.planDeployAfterCleanup, p.planTraffic, p.planScale, p.planRestart, p.planMarkApplied,
+		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)
@@ -115,12 +119,12 @@ func (p planner) planDelete() (work Work, blocking bool) {
 		if r.Value.Kind != WorkDelete || !r.Value.Open() {
 			continue
 		}
-		if reason := p.w.Parked(r.Value); reason != "" {
+		if reason := p.w.CannotResumeReason(r.Value); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
 		newer := p.s.Desired.Value.Generation > r.Value.Generation
-		if r.Value.State == saga.Running || newer || p.w.Due(r.Value) {
-			return resume(r, "the service is being deleted"), true
+		if r.Value.State == saga.Running || newer || p.w.RetryDue(r.Value) {
+			return resumeSagaWork(r, "the service is being deleted"), true
 		}
 		return Work{}, true
 	}
@@ -135,10 +139,10 @@ func (p planner) planLeftovers() Work {
 	if len(p.s.Revisions)+len(p.s.Sagas) > 0 || p.s.Catalog.Exists() {
 		return Work{NeedsOperator: "the service has stored records but no desired state; deploy it again, then delete it if it is not needed"}
 	}
-	if p.s.Routes.Exists() && p.s.Routes.Value.Plan.Deleted && p.allGatewaysPersistedRoutes() {
+	if p.s.Routes.Exists() && p.s.Routes.Value.Current.Deleted && p.allGatewaysPersistedRoutes() {
 		return Work{Kind: WorkDropRoutes, Reason: "all gateways have persisted the service's deletion"}
 	}
-	return p.planStrays()
+	return p.planStopStrays()
 }
 
 // allGatewaysPersistedRoutes reports whether every known gateway serves and has persisted the current
@@ -153,70 +157,68 @@ func (p planner) allGatewaysPersistedRoutes() bool {
 	return true
 }
 
-// planOpen selects an unfinished operation (an open saga) to resume. If blocking is true, no other
-// work may run for the service.
-func (p planner) planOpen() (work Work, blocking bool) {
+// planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
+func (p planner) planResumeSaga() (work Work, blocking bool) {
 	for _, doc := range p.s.Sagas {
 		r := doc.Value
 		if !r.Open() {
 			continue
 		}
-		if reason := p.w.Parked(r); reason != "" {
+		if reason := p.w.CannotResumeReason(r); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
 		cancelReason := cmp.Or(p.s.AbortReason(r), p.s.SupersededReason(r))
 		switch {
 		case cancelReason != "" && r.State != saga.Compensating:
-			return resume(doc, cancelReason), true
+			return resumeSagaWork(doc, cancelReason), true
 		case r.State != saga.Compensating && p.s.PauseReason(r) != "" && p.s.Routes.Value.Saga != r.ID:
 			continue // paused; maintenance of the serving revisions continues
 		case r.State != saga.Compensating && p.s.PauseReason(r) != "":
 			return Work{}, true // paused after publishing routes, which must not be repaired
 		case r.State == saga.Running:
-			return resume(doc, "the operation is in progress"), true
+			return resumeSagaWork(doc, "the operation is in progress"), true
 		case r.State == saga.Compensating:
-			if r.RetryAt.IsZero() || p.w.Due(r) {
-				return resume(doc, "a failed attempt must be undone"), true
+			if r.RetryAt.IsZero() || p.w.RetryDue(r) {
+				return resumeSagaWork(doc, "a failed attempt must be undone"), true
 			}
 			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
 			return Work{NeedsOperator: needs}, true
-		case p.s.Desired.Value.Generation > r.Generation && p.s.Desired.Value.RequestedAt() <= r.Generation && r.Kind == WorkDeploy:
-			work := resume(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.s.Desired.Value.Generation))
+		case p.s.Desired.Value.Generation > r.Generation && p.s.Desired.Value.RolloutGeneration() <= r.Generation && r.Kind == WorkDeploy:
+			work := resumeSagaWork(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.s.Desired.Value.Generation))
 			work.Kind = WorkAdopt
 			return work, true
 		case p.s.Desired.Value.Generation > r.Generation:
-			return resume(doc, fmt.Sprintf("generation %d requests a retry", p.s.Desired.Value.Generation)), true
-		case p.w.Due(r):
-			return resume(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
+			return resumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.s.Desired.Value.Generation)), true
+		case p.w.RetryDue(r):
+			return resumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
 		}
 	}
 	return Work{}, false
 }
 
-func resume(doc Doc[saga.Record], reason string) Work {
-	return Work{Kind: doc.Value.Kind, Saga: doc.Value, Version: doc.Version, Revision: doc.Value.Subject, Reason: reason}
+func resumeSagaWork(doc Doc[saga.Record], reason string) Work {
+	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
 }
 
 // AbortReason returns a message if an operator aborted the saga, or "" otherwise.
 func (s *Snapshot) AbortReason(r saga.Record) string {
 	switch r.Kind {
 	case WorkDeploy, WorkTraffic, WorkScale, WorkRestart:
-		if d := s.Desired.Value; d.Aborted > 0 && r.Generation <= d.Aborted {
-			return fmt.Sprintf("requested by an operator in generation %d", d.Aborted+1)
+		if d := s.Desired.Value; d.AbortedGeneration > 0 && r.Generation <= d.AbortedGeneration {
+			return fmt.Sprintf("requested by an operator in generation %d", d.AbortedGeneration+1)
 		}
 	}
 	return ""
 }
 
-// PauseReason returns a message if an operator's pause holds saga r before its current step, or ""
-// otherwise. A pause does not hold the final step, which only records the published routes, and has
-// no effect while gateways are queueing the service's requests.
+// PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
 func (s *Snapshot) PauseReason(r saga.Record) string {
 	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
 		return ""
 	}
 	switch at := r.CurrentStep(); {
 	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
+		// The final step only records the published routes, and queued requests must not wait.
 		return ""
 	default:
 		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)
@@ -258,7 +260,7 @@ func (s *Snapshot) matchesDesired(r Revision) bool {
 
 func (p planner) planDeploy() Work {
 	d := p.s.Desired.Value
-	if latest := p.s.Revision(p.s.TargetLatest()); latest.Exists() && p.s.matchesDesired(latest.Value) {
+	if latest := p.s.Revision(p.s.EffectiveLatestRevision()); latest.Exists() && p.s.matchesDesired(latest.Value) {
 		return Work{}
 	}
 	if p.s.failedGeneration() > 0 {
@@ -271,11 +273,11 @@ func (p planner) planDeploy() Work {
 		}
 		rev := p.s.Revision(r.Subject)
 		same := rev.Exists() && p.s.matchesDesired(rev.Value)
-		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.Aborted) {
+		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.AbortedGeneration) {
 			return Work{} // awaiting a retry, or aborted
 		}
 	}
-	name := RevisionName(p.s.Service, p.s.NextRevision(p.w))
+	name := RevisionName(p.s.Service, p.s.NextRevisionNumber(p.w))
 	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d requires a new revision", d.Generation)}
 }
 
@@ -289,26 +291,26 @@ func (p planner) hasWaitingSaga(kind string) bool {
 
 func (p planner) planTraffic() Work {
 	c := p.s.Catalog.Value
-	if c.Latest == "" || p.trafficFailed() {
+	if c.Latest == "" || p.lastTrafficChangeFailed() {
 		return Work{}
 	}
-	latest := p.s.TargetLatest()
+	latest := p.s.EffectiveLatestRevision()
 	parts, err := p.s.DesiredShares(latest)
 	if err != nil {
 		return Work{NeedsOperator: err.Error()}
 	}
-	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.s.DesiredFor(latest).AllHostNames(), c.Hosts) || p.hasWaitingSaga(WorkTraffic) {
+	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.s.DesiredFor(latest).AllHostNames(), c.HostNames) || p.hasWaitingSaga(WorkTraffic) {
 		return Work{}
 	}
 	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.s.Desired.Value.Generation)}
 }
 
-// Serving returns the revisions that should be running: the latest one and those in the traffic
-// split. It omits any that is forbidden to run alongside the revision with the most traffic.
-func (s *Snapshot) Serving() []Doc[Revision] {
+// ActiveRevisions returns the latest revision and those in the traffic split. It omits any that is
+// forbidden to run alongside the revision with the most traffic.
+func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 	var out []Doc[Revision]
 	for _, r := range s.Revisions {
-		if s.Catalog.Value.Referenced(r.Value.Name) && !s.displaced(r.Value) {
+		if s.Catalog.Value.Referenced(r.Value.Name) && !s.mustStayStopped(r.Value) {
 			out = append(out, r)
 		}
 	}
@@ -317,7 +319,7 @@ func (s *Snapshot) Serving() []Doc[Revision] {
 
 func (p planner) planScale() Work {
 	n := p.s.EffectiveDesired().Instances
-	for _, r := range p.s.Serving() {
+	for _, r := range p.s.ActiveRevisions() {
 		if gone := r.Value.SlotsOnLostHosts(p.w); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
 		}
@@ -332,7 +334,7 @@ func (p planner) planScale() Work {
 }
 
 func (p planner) planRestart() Work {
-	for _, r := range p.s.Serving() {
+	for _, r := range p.s.ActiveRevisions() {
 		if r.Value.RestartGeneration < p.s.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
 			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("restart %d was requested", p.s.Desired.Value.RestartGeneration)}
 		}
@@ -340,8 +342,8 @@ func (p planner) planRestart() Work {
 	return Work{}
 }
 
-// planObserve plans to mark the desired state as applied once it needs no further work.
-func (p planner) planObserve() Work {
+// planMarkApplied plans to mark the desired state as applied once it needs no further work.
+func (p planner) planMarkApplied() Work {
 	c, d := p.s.Catalog.Value, p.s.Desired.Value
 	if c.Latest == "" || c.ObservedGeneration >= d.Generation {
 		return Work{}
@@ -351,13 +353,13 @@ func (p planner) planObserve() Work {
 	if failed := p.s.failedGeneration(); failed > 0 {
 		met = d.Generation > failed // later edits apply to the serving revision
 	}
-	if !met || p.anyOpen() {
+	if !met || p.hasUnfinishedSaga() {
 		return Work{}
 	}
-	return Work{Kind: WorkObserve, Reason: fmt.Sprintf("generation %d is applied", d.Generation)}
+	return Work{Kind: WorkMarkApplied, Reason: fmt.Sprintf("generation %d is applied", d.Generation)}
 }
 
-// anyOpen reports whether any operation other than revision cleanup is unfinished.
-func (p planner) anyOpen() bool {
+// hasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
+func (p planner) hasUnfinishedSaga() bool {
 	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
 }

@@ -44,7 +44,7 @@ func steadySnapshot() *Snapshot {
 		Service: "s", DesiredDigest: t.Digest("k"),
 		Desired: Doc[Desired]{Value: d, Version: 1},
 		Catalog: Doc[Catalog]{Value: Catalog{
-			Service: "s", ObservedGeneration: 1, LastRevision: 1, Latest: "s-00001", Hosts: d.AllHostNames(),
+			Service: "s", ObservedGeneration: 1, LastRevision: 1, Latest: "s-00001", HostNames: d.AllHostNames(),
 			Traffic: []TrafficShare{{Revision: "s-00001", Percent: 100, Group: "s-00001"}},
 		}, Version: 9},
 		Revisions: []Doc[Revision]{{Value: Revision{
@@ -52,7 +52,7 @@ func steadySnapshot() *Snapshot {
 			Slots: []Slot{{ID: "s-00001.0", Host: "a", Zone: "z1"}},
 		}, Version: 9}},
 	}
-	s.Routes = Doc[Routes]{Value: Routes{Service: "s", Plan: s.CatalogRoutes()}, Version: 8}
+	s.Routes = Doc[Routes]{Value: Routes{Service: "s", Current: s.AppliedRoute()}, Version: 8}
 	return s
 }
 
@@ -61,8 +61,8 @@ func healthyWorld(s *Snapshot) *World {
 		Hosts:     map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
 		Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{}, Expired: map[string]bool{}, Load: map[string]int{},
 		Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
-		Due: func(saga.Record) bool { return false }, Parked: func(saga.Record) string { return "" },
-		Unreferenced: func(string) time.Duration { return time.Hour }, Stray: func(string) time.Duration { return time.Hour }, NewExits: func(_ string, all int) int { return all }, WarmExpired: func(string) bool { return false },
+		RetryDue: func(saga.Record) bool { return false }, CannotResumeReason: func(saga.Record) string { return "" },
+		UnusedDuration: func(string) time.Duration { return time.Hour }, StrayDuration: func(string) time.Duration { return time.Hour }, ExitsToRecord: func(_ string, all int) int { return all }, WarmExpired: func(string) bool { return false },
 	}
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
@@ -78,7 +78,7 @@ func healthyWorld(s *Snapshot) *World {
 func setRevisionUID(s *Snapshot, w *World, uid string) {
 	w.Instances["s-00001.0"][0].RevisionUID, w.ByService["s"][0].RevisionUID = uid, uid
 	s.Revisions[0].Value.UID = uid
-	s.Routes.Value.Plan = s.CatalogRoutes()
+	s.Routes.Value.Current = s.AppliedRoute()
 }
 
 // addSecondRevision adds a revision that is not in the catalog and, optionally, its deploy saga.
@@ -144,7 +144,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"deploy due for retry": {edit: func(s *Snapshot, w *World) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
-			w.Due = func(saga.Record) bool { return true }
+			w.RetryDue = func(saga.Record) bool { return true }
 		}, kind: WorkDeploy, revision: "s-00002"},
 		"deploy in backoff is requested again": {edit: func(s *Snapshot, _ *World) {
 			desireSecond(s)
@@ -162,7 +162,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}, kind: WorkDeploy, revision: "s-00002"},
 		"aborted deploy is not retried": {edit: func(s *Snapshot, w *World) {
 			desireSecond(s)
-			s.Desired.Value.Aborted = 2
+			s.Desired.Value.AbortedGeneration = 2
 			addSecondRevision(s, RevisionFailed, saga.Failed)
 		}, kind: WorkCollect, revision: "s-00002"},
 		"failed deploy is requested again": {edit: func(s *Snapshot, w *World) {
@@ -171,7 +171,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}, kind: WorkDeploy, revision: "s-00003"},
 		"deploy aborted during backoff": {edit: func(s *Snapshot, w *World) {
 			desireSecond(s)
-			s.Desired.Value.Generation, s.Desired.Value.Aborted = 3, 2
+			s.Desired.Value.Generation, s.Desired.Value.AbortedGeneration = 3, 2
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkDeploy, revision: "s-00002"},
 		"paused deploy": {edit: func(s *Snapshot, w *World) {
@@ -212,7 +212,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"warm revision has a missing slot": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-		}, kind: WorkSlots, revision: "s-00002"},
+		}, kind: WorkRepairSlots, revision: "s-00002"},
 		"warm revision's host is lost": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
@@ -243,30 +243,30 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"more instances":              {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
 		"lost host":                   {edit: func(s *Snapshot, w *World) { w.Expired["a"] = true }, kind: WorkScale},
 		"a restart":                   {edit: func(s *Snapshot, _ *World) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
-		"generation needs no changes": {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Generation = 2 }, kind: WorkObserve},
+		"generation needs no changes": {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Generation = 2 }, kind: WorkMarkApplied},
 		"traffic to an unknown revision": {edit: func(s *Snapshot, _ *World) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 		}, kind: WorkNeedsOperator, needs: "s-00007"},
-		"routes that drifted":  {edit: func(s *Snapshot, _ *World) { s.Routes.Value.Plan = routeTo("s-00009") }, kind: WorkRoutes},
-		"routes that vanished": {edit: func(s *Snapshot, _ *World) { s.Routes = Doc[Routes]{} }, kind: WorkRoutes},
+		"routes that drifted":  {edit: func(s *Snapshot, _ *World) { s.Routes.Value.Current = routeTo("s-00009") }, kind: WorkRepairRoutes},
+		"routes that vanished": {edit: func(s *Snapshot, _ *World) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
 		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
 			w.Instances["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
-			s.Routes.Value.Plan = routeTo("s-00002")
+			s.Routes.Value.Current = routeTo("s-00002")
 		}, kind: WorkNeedsOperator, needs: "were left unchanged"},
 		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
 			delete(w.Instances, "s-00001.0")
 			delete(w.Hosts, "a")
-			s.Routes.Value.Plan = routeTo("s-00002")
+			s.Routes.Value.Current = routeTo("s-00002")
 		}},
 		"drifted routes before any host reports": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			clear(w.Instances)
 			clear(w.Hosts)
-			s.Routes.Value.Plan = routeTo("s-00002")
+			s.Routes.Value.Current = routeTo("s-00002")
 			s.Catalog.Value.NeedsOperator = "existing alert" // must be preserved
 		}, needs: "existing alert"},
 		"drifted routes with all hosts lost": {edit: func(s *Snapshot, w *World) {
@@ -274,14 +274,14 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			clear(w.Instances)
 			clear(w.Hosts)
 			w.Expired = map[string]bool{"a": true, "b": true}
-			s.Routes.Value.Plan = routeTo("s-00002")
-		}, kind: WorkRoutes},
+			s.Routes.Value.Current = routeTo("s-00002")
+		}, kind: WorkRepairRoutes},
 		"operator alert is cleared": {edit: func(s *Snapshot, w *World) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeedsOperator},
 		"operator alert is recorded once": {edit: func(s *Snapshot, w *World) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 			s.Catalog.Value.NeedsOperator = "cannot send traffic to revision s-00007: it does not exist"
 		}, needs: "s-00007"},
-		"missing slot": {edit: func(s *Snapshot, w *World) { delete(w.Instances, "s-00001.0") }, kind: WorkSlots, revision: "s-00001"},
+		"missing slot": {edit: func(s *Snapshot, w *World) { delete(w.Instances, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
 		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *World) {
 			delete(w.Instances, "s-00001.0")
 			w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Connected: true}
@@ -302,16 +302,16 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}, kind: WorkTraffic},
 		"unreferenced revision in its grace period": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.Unreferenced = func(string) time.Duration { return 9 * time.Second }
+			w.UnusedDuration = func(string) time.Duration { return 9 * time.Second }
 		}},
 		"old revision still routable": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: routeTo("s-00002")}}
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 8, 7)}
 		}},
 		"old revision no longer routable": {edit: func(s *Snapshot, w *World) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: routeTo("s-00002")}}
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 9, 8)}
 		}, kind: WorkCollect, revision: "s-00002"},
 		"a superseded attempt": {edit: func(s *Snapshot, _ *World) { addSecondRevision(s, RevisionFailed, saga.Superseded) }, kind: WorkCollect, revision: "s-00002"},
@@ -321,34 +321,34 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		}},
 		"unassigned instance": {edit: func(s *Snapshot, w *World) {
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: fleet.InstanceLive})
-		}, kind: WorkStrays},
+		}, kind: WorkStopStrays},
 		"instance with an old revision UID": {edit: func(s *Snapshot, w *World) {
 			setRevisionUID(s, w, "new")
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
-		}, kind: WorkStrays},
+		}, kind: WorkStopStrays},
 		"routable instance with an old revision UID": {edit: func(s *Snapshot, w *World) {
 			setRevisionUID(s, w, "new")
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
 			old := routeTo("s-00001")
 			old.Splits[0].RevisionUIDs = []string{"old"}
-			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: old}}
+			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 7)}
 		}},
 		"a process with the revision's UID": {edit: func(s *Snapshot, w *World) { setRevisionUID(s, w, "new") }},
 		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *World) {
 			setRevisionUID(s, w, "new")
 			w.Instances["s-00001.0"][0].RevisionUID = "old"
-		}, kind: WorkSlots, revision: "s-00001"},
+		}, kind: WorkRepairSlots, revision: "s-00001"},
 		"routes without a revision UID": {edit: func(s *Snapshot, w *World) {
-			old := s.Routes.Value.Plan
+			old := s.Routes.Value.Current
 			setRevisionUID(s, w, "new")
-			s.Routes.Value.Plan = old
-		}, kind: WorkRoutes},
+			s.Routes.Value.Current = old
+		}, kind: WorkRepairRoutes},
 		"unknown revision that a gateway may route to": {edit: func(s *Snapshot, w *World) {
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: fleet.InstanceLive})
 			w.Gateways = []KnownGateway{gatewayAt("g1", 200, 200)}
 		}},
-		"unused host name claim": {edit: func(s *Snapshot, _ *World) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkClaims},
+		"unused host name claim": {edit: func(s *Snapshot, _ *World) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
 		"an unreadable saga": {edit: func(s *Snapshot, _ *World) {
 			s.Corrupt = []CorruptRecord{{Kind: KindSaga, Name: "s.deploy.x.y", Problem: "bad"}}
 			desireSecond(s)
@@ -356,13 +356,13 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"saga from a newer version": {edit: func(s *Snapshot, w *World) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionPending, saga.Running)
-			w.Parked = func(saga.Record) string { return "version 9" }
+			w.CannotResumeReason = func(saga.Record) string { return "version 9" }
 		}, kind: WorkNeedsOperator, needs: "version 9"},
 		"route deletion persisted by all gateways": {edit: func(s *Snapshot, _ *World) {
-			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 		}, kind: WorkDropRoutes},
 		"route deletion not persisted by one gateway": {edit: func(s *Snapshot, w *World) {
-			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
+			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 			w.Gateways = append(w.Gateways, gatewayAt("g2", 8, 7))
 			w.ByService = nil
 		}},
@@ -444,7 +444,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 			if rapid.Bool().Draw(t, "publish") || len(plans) == 0 {
 				sequence += 3
 				plan := routeTo(fmt.Sprintf("s-%05d", rapid.IntRange(1, 4).Draw(t, "revision")))
-				s.Routes = Doc[Routes]{Value: s.Publish(plan, "", "", world()), Version: sequence}
+				s.Routes = Doc[Routes]{Value: s.NextRoutesRecord(plan, "", "", world()), Version: sequence}
 				plans, since = append(plans, plan), append(since, sequence)
 				continue
 			}
@@ -455,7 +455,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 			}
 		}
 		reach := s.Reachability(world())
-		must := []routetable.Route{s.Routes.Value.Plan}
+		must := []routetable.Route{s.Routes.Value.Current}
 		for _, g := range gateways {
 			for _, i := range []int{g.serves, g.persisted} {
 				if i > 0 {
@@ -464,7 +464,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 			}
 		}
 		for _, p := range must {
-			if _, reached := reach.Revision(p.Splits[0].Revision); !reached {
+			if _, reached := reach.MayRouteToRevision(p.Splits[0].Revision); !reached {
 				t.Fatalf("%s is routable but reported unreachable: %+v", p.Splits[0].Revision, gateways)
 			}
 		}
@@ -472,7 +472,7 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 		for k := range gateways {
 			gateways[k] = truth{serves: len(plans), persisted: len(plans)}
 		}
-		next := s.Publish(s.Routes.Value.Plan, "", "", world())
+		next := s.NextRoutesRecord(s.Routes.Value.Current, "", "", world())
 		if len(next.Earlier) != 1 {
 			t.Fatalf("%d earlier plans retained, want 1", len(next.Earlier))
 		}
@@ -485,7 +485,7 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 		"another incarnation":        {Gateway: Gateway{Name: "g", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
 		"counter ahead of the store": {Gateway: Gateway{Name: "g", Persisted: versionAt(1, 101), Serving: versionAt(1, 8)}},
 	} {
-		if _, reached := s.Reachability(&World{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).Revision("s-00077"); !reached {
+		if _, reached := s.Reachability(&World{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
 			t.Errorf("%s: the revision is reported unreachable", name)
 		}
 	}
@@ -562,7 +562,7 @@ func TestDesiredShares_ResolvesLatest(t *testing.T) {
 			t.Errorf("%s: %v, %v", name, parts, err)
 		}
 		if err == nil {
-			if err := s.PlanRoutes(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
+			if err := s.BuildRoute(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
 				t.Errorf("%s: invalid route: %v", name, err)
 			}
 		}
@@ -576,11 +576,11 @@ func TestExcess_SelectsOldestRecords(t *testing.T) {
 		s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: fmt.Sprintf("s.collect.x.%02d", i), Kind: WorkCollect, State: saga.Done, Ended: time.Unix(int64(100-i), 0)}})
 	}
 	s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: "s.deploy.s-00001.m", Kind: WorkDeploy, State: saga.Done, Ended: time.Unix(1, 0)}})
-	e := s.Excess()
+	e := s.ExcessHistory()
 	if len(e.Revisions) != 10 || e.Revisions[0].Value.Number != 2 || len(e.Sagas) != 10 || e.Sagas[0].Value.ID != "s.collect.x.29" {
 		t.Errorf("%d revisions, %d sagas: %+v", len(e.Revisions), len(e.Sagas), e.Sagas)
 	}
-	if Plan(s, healthyWorld(s)).Kind != WorkTrim {
-		t.Error("Plan did not return WorkTrim")
+	if Plan(s, healthyWorld(s)).Kind != WorkTrimHistory {
+		t.Error("Plan did not return WorkTrimHistory")
 	}
 }

@@ -25,10 +25,9 @@ func (g KnownGateway) TableVersions() (serving, persisted view.Version) {
 	return g.Serving, g.Persisted
 }
 
-// oldestTable returns the version counter of the oldest route table that the gateway may use; zero
-// means any table. incarnation is the store's ID and sequence its latest commit. unknown is true if
-// the gateway has a table from another store, or from a commit that this store does not have.
-func (g KnownGateway) oldestTable(incarnation string, sequence uint64) (counter uint64, unknown bool) {
+// oldestTable returns the version counter of the oldest route table that the gateway may use, or zero
+// if it may use any. unknown is true if the gateway has a table that this store never published.
+func (g KnownGateway) oldestTable(incarnation string, latestCommit uint64) (counter uint64, unknown bool) {
 	serving, persisted := g.TableVersions()
 	counter = math.MaxUint64
 	for _, v := range []view.Version{serving, persisted} {
@@ -36,7 +35,7 @@ func (g KnownGateway) oldestTable(incarnation string, sequence uint64) (counter 
 		case v.IsZero():
 			// Any table sent to the gateway may yet be served or persisted.
 			counter = 0
-		case v.Incarnation != incarnation || v.Counter > sequence:
+		case v.Incarnation != incarnation || v.Counter > latestCommit:
 			return 0, true
 		default:
 			counter = min(counter, v.Counter)
@@ -79,29 +78,28 @@ func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, 
 type Reachability struct {
 	// All is true if a gateway's routes are unknown, so every revision counts as reachable.
 	All bool
-	// revisions maps a reachable revision to a gateway that may use it, or to "" for the current
-	// routes.
-	revisions map[string]string
-	splits    []routetable.Split // traffic splits of all routes that may be in use
+	// gatewayByRevision names a gateway that may route to each revision; "" means the current routes.
+	gatewayByRevision map[string]string
+	splits            []routetable.Split // traffic splits of all routes that may be in use
 	// unknownGateway is the gateway that caused All to be set.
 	unknownGateway string
 	callers        func(revision string) routing.StaleCallers // nil if there are no clients
 }
 
-// Callers returns the clients whose cached endpoints may still include an instance of the revision.
-func (r Reachability) Callers(revision string) routing.StaleCallers {
+// StaleCallers returns the clients whose cached endpoints may still include an instance of the revision.
+func (r Reachability) StaleCallers(revision string) routing.StaleCallers {
 	if r.callers == nil {
 		return routing.StaleCallers{}
 	}
 	return r.callers(revision)
 }
 
-// Revision reports whether a gateway may still route to the revision, and why.
-func (r Reachability) Revision(name string) (reason string, reached bool) {
+// MayRouteToRevision reports whether a gateway may still route to the revision, and why.
+func (r Reachability) MayRouteToRevision(name string) (reason string, reached bool) {
 	if r.All {
 		return fmt.Sprintf("gateway %s has routes that are not in the store", r.unknownGateway), true
 	}
-	g, ok := r.revisions[name]
+	g, ok := r.gatewayByRevision[name]
 	switch {
 	case !ok:
 		return "", false
@@ -111,10 +109,10 @@ func (r Reachability) Revision(name string) (reason string, reached bool) {
 	return fmt.Sprintf("gateway %s may still route to it", g), true
 }
 
-// Process reports whether a gateway may still route to process i, and why. It ignores routes to a
+// MayRouteToProcess reports whether a gateway may still route to process i, and why. It ignores routes to a
 // revision with the same name but a different UID.
-func (r Reachability) Process(i fleet.Instance) (reason string, reached bool) {
-	reason, reached = r.Revision(i.Revision)
+func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, reached bool) {
+	reason, reached = r.MayRouteToRevision(i.Revision)
 	if r.All || !reached {
 		return reason, reached
 	}
@@ -131,21 +129,21 @@ func (r Reachability) Process(i fleet.Instance) (reason string, reached bool) {
 // routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
 // may include too many revisions, because acknowledgements lag.
 func (s *Snapshot) Reachability(w *World) Reachability {
-	reach := Reachability{revisions: map[string]string{}, callers: routeHistory{s, w}.callers()}
-	reach.add(s.Routes.Value.Plan, "")
-	if r, known := s.FallbackRoutes(); known {
-		reach.add(r, "")
+	reach := Reachability{gatewayByRevision: map[string]string{}, callers: routeHistory{s, w}.staleCallersFunc()}
+	reach.addGatewayRoute(s.Routes.Value.Current, "")
+	if r, known := s.FallbackRoute(); known {
+		reach.addGatewayRoute(r, "")
 	}
 	if s.Routes.Value.Withheld {
-		reach.add(routeHistory{s, w}.cachedPlan(), "")
+		reach.addGatewayRoute(routeHistory{s, w}.guessCachedRoute(), "")
 	}
 	for _, g := range w.Gateways {
 		floor, unknown := g.oldestTableFor(s.Service, w)
 		if unknown {
-			return Reachability{All: true, unknownGateway: g.Name, callers: routeHistory{s, w}.callers()}
+			return Reachability{All: true, unknownGateway: g.Name, callers: routeHistory{s, w}.staleCallersFunc()}
 		}
-		for _, p := range (routeHistory{s, w}).plansSince(floor) {
-			reach.add(p, g.Name)
+		for _, p := range (routeHistory{s, w}).routesSince(floor) {
+			reach.addGatewayRoute(p, g.Name)
 		}
 	}
 	return reach
@@ -157,9 +155,9 @@ type routeHistory struct {
 	w *World
 }
 
-// callers returns a function that looks up the clients that may still pick a revision's instances.
-func (h routeHistory) callers() func(string) routing.StaleCallers {
-	if h.w.MayPick == nil {
+// staleCallersFunc returns a lookup for the clients that may still use a revision's instances.
+func (h routeHistory) staleCallersFunc() func(string) routing.StaleCallers {
+	if h.w.StaleCallers == nil {
 		return nil
 	}
 	return func(revision string) routing.StaleCallers {
@@ -172,72 +170,73 @@ func (h routeHistory) callers() func(string) routing.StaleCallers {
 		if len(ids) == 0 {
 			return routing.StaleCallers{}
 		}
-		return h.w.MayPick(h.s.Service, ids)
+		return h.w.StaleCallers(h.s.Service, ids)
 	}
 }
 
-func (r *Reachability) add(p routetable.Route, gateway string) {
-	if p.Deleted {
+// addGatewayRoute marks the route's revisions as reachable through gateway, which is "" for current routes.
+func (r *Reachability) addGatewayRoute(route routetable.Route, gateway string) {
+	if route.Deleted {
 		return
 	}
-	for _, split := range p.Splits {
+	for _, split := range route.Splits {
 		if split.Hold {
 			continue // requests are queued, not dispatched
 		}
 		r.splits = append(r.splits, split)
 		for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-			if _, ok := r.revisions[rev]; !ok {
-				r.revisions[rev] = gateway
+			if _, ok := r.gatewayByRevision[rev]; !ok {
+				r.gatewayByRevision[rev] = gateway
 			}
 		}
 	}
 }
 
-// plansSince returns the former routes that a gateway may use if its table version is >= counter.
-func (h routeHistory) plansSince(counter uint64) []routetable.Route {
+// routesSince returns the former routes that appear in route tables of minVersion or later.
+func (h routeHistory) routesSince(minVersion uint64) []routetable.Route {
 	var out []routetable.Route
-	ended := h.s.Routes.Version // the sequence at which the plan was replaced
+	ended := h.s.Routes.Version // the sequence at which the route was replaced
 	for _, p := range h.s.Routes.Value.Earlier {
-		if ended <= counter {
+		if ended <= minVersion {
 			break
 		}
-		out = append(out, p.Plan)
+		out = append(out, p.Route)
 		ended = p.Sequence
 	}
 	return out
 }
 
-// Publish returns a routes record with plan as the current route. The record keeps previous routes
-// if a known gateway may still use them, and always keeps the one that plan replaces.
-func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *World) Routes {
-	plan.Sequence = 0
-	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
+// NextRoutesRecord builds the record that publishes route once it is stored. The record also lists
+// the route being replaced, and older ones that a gateway may still use.
+func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason string, w *World) Routes {
+	route.Sequence = 0
+	next := Routes{Service: s.Service, Current: route, Saga: sagaID, Reason: reason}
 	if !s.Routes.Exists() {
-		next.Earlier = routeHistory{s, w}.assumedPlans()
+		next.Earlier = routeHistory{s, w}.worstCaseRoutes()
 		return next
 	}
-	current := PublishedPlan{Sequence: s.Routes.Version, Plan: s.Routes.Value.Plan}
+	current := PublishedRoute{Sequence: s.Routes.Version, Route: s.Routes.Value.Current}
 	if s.Routes.Value.Withheld {
-		current.Plan = routeHistory{s, w}.cachedPlan()
+		current.Route = routeHistory{s, w}.guessCachedRoute()
 		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
 	}
-	next.Earlier = append([]PublishedPlan{current}, routeHistory{s, w}.retainedPlans()...)
+	next.Earlier = append([]PublishedRoute{current}, routeHistory{s, w}.formerRoutesInUse()...)
 	return next
 }
 
-// retainedPlans returns the service's previously published routes that a gateway may still use.
-func (h routeHistory) retainedPlans() []PublishedPlan {
+// formerRoutesInUse returns the service's previously published routes that a gateway may still use.
+func (h routeHistory) formerRoutesInUse() []PublishedRoute {
 	n := 0
 	for _, g := range h.w.Gateways {
 		floor, _ := g.oldestTableFor(h.s.Service, h.w) // zero if unknown
-		n = max(n, len(h.plansSince(floor)))
+		n = max(n, len(h.routesSince(floor)))
 	}
 	return slices.Clone(h.s.Routes.Value.Earlier[:n])
 }
 
-// assumedPlans returns a worst-case route history for use when the routes record is missing or
-// corrupt. It assumes that gateways may route to any revision that is not retired.
-func (h routeHistory) assumedPlans() []PublishedPlan {
+// worstCaseRoutes returns the route history to assume if the routes record is missing or corrupt. In
+// it, gateways may route to any revision that is not retired.
+func (h routeHistory) worstCaseRoutes() []PublishedRoute {
 	var plan routetable.Route
 	for _, r := range h.s.Revisions {
 		if r.Value.State == RevisionRetired {
@@ -249,7 +248,7 @@ func (h routeHistory) assumedPlans() []PublishedPlan {
 		return nil
 	}
 	plan.Service = h.s.Service
-	return []PublishedPlan{{Plan: plan}}
+	return []PublishedRoute{{Route: plan}}
 }
 
 // AckStatus lists the gateways by whether they have acknowledged a route table.

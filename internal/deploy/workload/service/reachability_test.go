@@ -10,24 +10,24 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 	s := steadySnapshot()
 	addSecondRevision(s, RevisionServing, "")
 	old := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
-	s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: old}}
+	s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
 	w := healthyWorld(s)
-	if _, reached := s.Reachability(w).Revision("s-00002"); reached {
+	if _, reached := s.Reachability(w).MayRouteToRevision("s-00002"); reached {
 		t.Fatal("the old revision is reachable through an up-to-date gateway")
 	}
 	w.Gateways[0].State.Rejected = map[string]string{"s": "invalid route"}
-	if reason, reached := s.Reachability(w).Revision("s-00002"); !reached || reason != "gateway g1 may still route to it" {
+	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00002"); !reached || reason != "gateway g1 may still route to it" {
 		t.Errorf("%v %q", reached, reason)
 	}
-	if n := len(s.Publish(old, "", "", w).Earlier); n != 2 {
+	if n := len(s.NextRoutesRecord(old, "", "", w).Earlier); n != 2 {
 		t.Errorf("%d earlier plans retained, want 2", n)
 	}
 }
 
 func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
 	s := steadySnapshot()
-	s.Routes.Value.Plan = WithQueueing(s.Routes.Value.Plan)
-	if _, reached := s.Reachability(healthyWorld(s)).Revision("s-00001"); reached {
+	s.Routes.Value.Current = WithQueueing(s.Routes.Value.Current)
+	if _, reached := s.Reachability(healthyWorld(s)).MayRouteToRevision("s-00001"); reached {
 		t.Error("the revision is reachable although its requests are queued")
 	}
 }

@@ -1,6 +1,6 @@
 // Package service defines the records of a deployed service and the rules that reconcile them.
-// [Desired] is the requested state, [Revision] a release and its placement, [Routes] the published
-// routing, and [Catalog] the last successfully applied state. [Plan] compares them to choose the next
+// [Desired] is the requested state, [MayRouteToRevision] a release and its placement, [Routes] the published
+// routing, and [Catalog] the last successfully applied state. [Route] compares them to choose the next
 // action. The package uses no clock, I/O or goroutines.
 package service
 
@@ -13,21 +13,21 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Kinds of store documents. Each comment gives the document's name.
+// Kinds of store records. Each comment says how records of that kind are named.
 const (
-	KindDesired    = "desired"    // service name
-	KindRevision   = "revision"   // revision name
-	KindSaga       = "saga"       // saga ID
-	KindRoutes     = "routes"     // service name
-	KindCatalog    = "catalog"    // service name
-	KindHostName   = "hostname"   // DNS name claimed by a service
-	KindGateway    = "gateway"    // gateway name
-	KindHost       = "host"       // host name
-	KindDrill      = "drill"      // ULID of the drill
-	KindToken      = "token"      // join token ID
-	KindIdentity   = "identity"   // ROLE.NAME of an identity that joined or was issued
-	KindRevoked    = "revoked"    // ROLE.NAME of a revoked identity
-	KindPopulation = "population" // "subscribers"; stores the subscriber count
+	KindDesired         = "desired"    // service name
+	KindRevision        = "revision"   // revision name
+	KindSaga            = "saga"       // saga ID
+	KindRoutes          = "routes"     // service name
+	KindCatalog         = "catalog"    // service name
+	KindHostName        = "hostname"   // DNS name claimed by a service
+	KindGateway         = "gateway"    // gateway name
+	KindHost            = "host"       // host name
+	KindDrill           = "drill"      // ULID of the drill
+	KindToken           = "token"      // join token ID
+	KindIdentity        = "identity"   // ROLE.NAME of an identity that joined or was issued
+	KindRevoked         = "revoked"    // ROLE.NAME of a revoked identity
+	KindSubscriberCount = "population" // always "subscribers"; stores the number of view subscribers
 )
 
 // Desired is the requested state of a service. Every change increments Generation.
@@ -49,9 +49,9 @@ type Desired struct {
 	Force string `json:"force,omitempty"`
 	// Paused suspends the rollout before its next step.
 	Paused bool `json:"paused,omitempty"`
-	// Aborted is the last generation that an operator aborted, or zero. Attempts up to that generation
+	// AbortedGeneration is the last generation that an operator aborted, or zero. Attempts up to that generation
 	// are undone and not retried.
-	Aborted int32 `json:"aborted,omitempty"`
+	AbortedGeneration int32 `json:"aborted,omitempty"`
 	// RequestedGeneration is the generation of the last deploy, rollback, retry or abort. Scaling,
 	// restarts and traffic changes do not advance it. Zero means the current generation.
 	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
@@ -91,11 +91,11 @@ type Template struct {
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
 	Drain          time.Duration `json:"drain,omitempty"`          // time to finish requests; zero means 30 s
 	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
-	// Group names a gateway request queue to share. If empty, the revision has its own.
+	// Group names a request group to share with other revisions. If empty, the revision has its own.
 	Group string `json:"group,omitempty"`
 	// Handover is [HandoverExclusive], or empty if revisions may overlap.
 	Handover   string `json:"handover,omitempty"`
-	Idempotent bool   `json:"idempotent,omitempty"`
+	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
 }
 
 // DefaultConcurrency is the default limit on concurrent requests per instance.
@@ -120,8 +120,8 @@ type Revision struct {
 	Name    string        `json:"name"`
 	Service string        `json:"service"`
 	Number  int32         `json:"number"`
-	Digest  string        `json:"digest"` // keyed digest of Template
-	Force   string        `json:"force,omitempty"`
+	Digest  string        `json:"digest"`          // keyed digest of Template
+	Force   string        `json:"force,omitempty"` // nonce of the last forced redeploy, if any
 	State   RevisionState `json:"state"`
 	// UID is a ULID that distinguishes revisions that reuse a name.
 	UID       string    `json:"uid"`
@@ -158,15 +158,15 @@ type Slot struct {
 // Routes is the published routing of a service.
 type Routes struct {
 	Service string `json:"service"`
-	// Plan is the current route. Its Sequence is not stored; it is the record's version.
-	Plan routetable.Route `json:"plan"`
-	// Earlier lists the previous plans that a gateway may still use, newest first. A plan is pruned
+	// Current is the published route. Its Sequence is not stored; it is the record's version.
+	Current routetable.Route `json:"plan"`
+	// Earlier lists the previous routes that a gateway may still use, newest first. A route is pruned
 	// once every known gateway serves and has persisted a later one.
-	Earlier []PublishedPlan `json:"earlier,omitempty"`
-	// Withheld keeps Plan from gateways and clients after the store was restored from a backup. They
-	// use their cached routes until Plan's revisions are ready.
+	Earlier []PublishedRoute `json:"earlier,omitempty"`
+	// Withheld hides Current from gateways and clients after the store was restored from a backup. They
+	// use their cached routes until its revisions are ready.
 	Withheld bool `json:"withheld,omitempty"`
-	// Saga is the ID of the saga that published Plan, if any.
+	// Saga is the ID of the saga that published Current, if any.
 	Saga   string `json:"saga,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// At is the publication time, for display only.
@@ -175,13 +175,13 @@ type Routes struct {
 
 // Queueing reports whether the route makes gateways queue requests instead of forwarding them.
 func (r Routes) Queueing() bool {
-	return slices.ContainsFunc(r.Plan.Splits, func(p routetable.Split) bool { return p.Hold })
+	return slices.ContainsFunc(r.Current.Splits, func(p routetable.Split) bool { return p.Hold })
 }
 
-// PublishedPlan is a route and the sequence number of the store commit that published it.
-type PublishedPlan struct {
+// PublishedRoute is a route and the sequence number of the store commit that published it.
+type PublishedRoute struct {
 	Sequence uint64           `json:"sequence"`
-	Plan     routetable.Route `json:"plan"`
+	Route    routetable.Route `json:"plan"`
 }
 
 // Catalog is the authoritative record of a service's last successfully applied state.
@@ -194,29 +194,28 @@ type Catalog struct {
 	// Latest is the newest revision that finished its deploy.
 	Latest            string         `json:"latest,omitempty"`
 	Traffic           []TrafficShare `json:"traffic,omitempty"`
-	Hosts             []string       `json:"hosts,omitempty"` // DNS names routed to the service
+	HostNames         []string       `json:"hosts,omitempty"` // DNS names routed to the service
 	RestartGeneration int32          `json:"restartGeneration,omitempty"`
 	// Instances is the instance count per serving revision after the last successful deploy or scale,
 	// or zero if unknown.
 	Instances int `json:"instances,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
-	// Earlier lists the revisions that used to be primary (have the most traffic), newest first.
-	Earlier []PastPrimary `json:"earlier,omitempty"`
+	// PastPrimaries lists the revisions that used to have the most traffic, newest first.
+	PastPrimaries []PastPrimary `json:"earlier,omitempty"`
 	// Warm is the previous primary revision while it is kept running for a fast rollback. WarmUntil is
 	// for display only; the leader's own clock determines the expiry.
 	Warm      string    `json:"warm,omitempty"`
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
 }
 
-// PastPrimary is a revision that had the largest traffic share until Ended. The time is for display
-// only.
+// PastPrimary is a revision that used to have the largest traffic share. Ended is for display only.
 type PastPrimary struct {
 	Revision string    `json:"revision"`
 	Ended    time.Time `json:"ended"`
 }
 
-// TrafficShare is one revision's share of the traffic. Group names its request queue in gateways.
+// TrafficShare is one revision's share of the traffic. Group is the revision's request group.
 type TrafficShare struct {
 	Revision string `json:"revision"`
 	Percent  int    `json:"percent"`
@@ -224,9 +223,9 @@ type TrafficShare struct {
 	Group    string `json:"group"`
 }
 
-// HostClaim reserves a DNS name for a service. It is written with the desired state that declares the
+// HostNameClaim reserves a DNS name for a service. It is written with the desired state that declares the
 // name, and deleted once no route uses it.
-type HostClaim struct {
+type HostNameClaim struct {
 	Service string `json:"service"`
 }
 

@@ -12,27 +12,29 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// planRepairRoutes plans to restore the last successfully applied routes if the published ones
-// differ. It keeps the published routes if only they lead to live instances.
+// planRepairRoutes plans to restore the last applied route if the published one differs. It alerts
+// the operator instead when that would replace a working route with one that has no live instances.
 func (p planner) planRepairRoutes() Work {
-	want, published := p.s.CatalogRoutes(), p.s.Routes.Value.Plan
-	switch routeCheck(p).compareRoutes() {
+	want, published := p.s.AppliedRoute(), p.s.Routes.Value.Current
+	switch routeCheck(p).comparePublishedToApplied() {
 	case routesKeepPublished:
-		return Work{NeedsOperator: p.mismatchMessage(published, want)}
+		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
 	case routesUnknown: // change nothing until the hosts report
 		return Work{NeedsOperator: p.s.Catalog.Value.NeedsOperator}
 	case routesDiffer:
-		return Work{Kind: WorkRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)", PlanText(published), PlanText(want))}
+		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)", RouteText(published), RouteText(want))}
 	}
 	return Work{}
 }
 
-// Results of comparing the published routes with those of the last successful rollout.
+// routeComparison is the result of comparing the published route with the last applied one.
+type routeComparison int
+
 const (
-	routesAgree         = iota
-	routesKeepPublished // mismatch; only the published routes can serve
-	routesUnknown       // mismatch; not yet known which can serve
-	routesDiffer        // mismatch; republish the rollout's routes
+	routesAgree         routeComparison = iota
+	routesKeepPublished                 // mismatch; only the published routes can serve
+	routesUnknown                       // mismatch; not yet known which can serve
+	routesDiffer                        // mismatch; republish the rollout's routes
 )
 
 // routeCheck compares the published routes with the last applied state and the live instances.
@@ -41,13 +43,13 @@ type routeCheck struct {
 	w *World
 }
 
-func (c routeCheck) compareRoutes() int {
+func (c routeCheck) comparePublishedToApplied() routeComparison {
 	if !c.s.Catalog.Exists() {
 		return routesAgree
 	}
-	want := c.s.CatalogRoutes()
-	published := c.s.Routes.Value.Plan
-	if c.s.Routes.Exists() && routetable.SamePlan(published, want) {
+	want := c.s.AppliedRoute()
+	published := c.s.Routes.Value.Current
+	if c.s.Routes.Exists() && routetable.SameRouting(published, want) {
 		return routesAgree
 	}
 	if len(want.Splits) == 0 && (!c.s.Routes.Exists() || len(published.Splits) == 0) && !c.s.routesCorrupt() {
@@ -59,19 +61,19 @@ func (c routeCheck) compareRoutes() int {
 	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
 		return routesUnknown
 	}
-	if c.s.Routes.Exists() && routetable.SamePlan(published, c.s.RepairedRoutes(c.w)) {
+	if c.s.Routes.Exists() && routetable.SameRouting(published, c.s.RepairedRoutes(c.w)) {
 		return routesAgree // requests are queued until an instance is live
 	}
 	return routesDiffer
 }
 
-// RoutesUnverified reports whether the stored routes may be corrupt: they differ from those of the
-// last successful rollout, no running operation explains that, and no repair has settled it yet.
+// RoutesUnverified reports whether the stored routes may be corrupt. That is the case if they differ
+// from the last applied routes for no known reason and have not been repaired yet.
 func (s *Snapshot) RoutesUnverified(w *World) bool {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
 		return false
 	}
-	if _, known := s.FallbackRoutes(); s.routesCorrupt() && !known {
+	if _, known := s.FallbackRoute(); s.routesCorrupt() && !known {
 		return true
 	}
 	inFlight := func(d Doc[saga.Record]) bool {
@@ -80,14 +82,14 @@ func (s *Snapshot) RoutesUnverified(w *World) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := routeCheck{s, w}.compareRoutes()
+	c := routeCheck{s, w}.comparePublishedToApplied()
 	return c == routesUnknown || c == routesDiffer
 }
 
 // RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
 // revisions has no live instance.
 func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
-	want := s.CatalogRoutes()
+	want := s.AppliedRoute()
 	if s.UnavailableRevision(want, w) != "" {
 		return WithQueueing(want)
 	}
@@ -110,9 +112,9 @@ func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
 	return ""
 }
 
-// mismatchMessage tells the operator that the published routes were kept because the last applied
-// ones (want) lead to no live instance, and what to do about it.
-func (p planner) mismatchMessage(published, want routetable.Route) string {
+// routeMismatchMessage tells the operator that the published route was kept because the last applied
+// one has no live instances, and what to do about it.
+func (p planner) routeMismatchMessage(published, applied routetable.Route) string {
 	move := "fairlead traffic " + p.s.Service
 	for _, split := range published.Splits {
 		if split.Percent > 0 {
@@ -120,7 +122,7 @@ func (p planner) mismatchMessage(published, want routetable.Route) string {
 		}
 	}
 	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged because that rollout's revision has no live instances. Run `%s` to accept these routes, deploy a new release, or fix that revision",
-		PlanText(published), PlanText(want), move)
+		RouteText(published), RouteText(applied), move)
 }
 
 // awaitingReports reports whether a host that route r relies on has yet to list its instances.
@@ -143,21 +145,21 @@ func (p planner) planRejectedRoute() Work {
 			continue
 		}
 		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: %s; fix the error and deploy again",
-			g.Name, PlanText(p.s.Routes.Value.Plan), g.State.Rejected[p.s.Service])}
+			g.Name, RouteText(p.s.Routes.Value.Current), g.State.Rejected[p.s.Service])}
 	}
 	return Work{}
 }
 
-// FallbackRoutes returns the route to use while the routes record is corrupt: the last readable one,
-// or else the last applied one. known is false if the record is intact or neither exists.
-func (s *Snapshot) FallbackRoutes() (r routetable.Route, known bool) {
+// FallbackRoute returns the route to use while the routes record is corrupt: the last readable one,
+// or else the last applied one. ok is false if the record is intact or neither exists.
+func (s *Snapshot) FallbackRoute() (r routetable.Route, ok bool) {
 	switch {
 	case !s.routesCorrupt():
 		return routetable.Route{}, false
 	case s.LastRoutes != nil:
 		return *s.LastRoutes, true
 	}
-	r = s.CatalogRoutes()
+	r = s.AppliedRoute()
 	return r, s.Catalog.Exists() && len(r.Splits) > 0
 }
 
@@ -168,8 +170,8 @@ func (s *Snapshot) CorruptRoutesMessage() string {
 			continue
 		}
 		fallback := "Clients use cached routes and endpoints"
-		if r, known := s.FallbackRoutes(); known {
-			fallback = "Routing " + PlanText(r)
+		if r, known := s.FallbackRoute(); known {
+			fallback = "Routing " + RouteText(r)
 		}
 		return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
 			s.Service, b.Version, b.Problem, fallback)
@@ -207,20 +209,20 @@ func (r Revision) hasLiveInstance(w *World) bool {
 // planRepairSlots plans to restart instances that should run but are missing on their hosts.
 func (p planner) planRepairSlots() Work {
 	for _, r := range p.s.Revisions {
-		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) || p.s.startBlocked(r.Value, p.w) {
+		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.mustStayStopped(r.Value) || p.s.startBlockedByRestore(r.Value, p.w) {
 			continue
 		}
 		if lost := r.Value.MissingSlots(p.w); len(lost) > 0 {
-			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s does not report instance %s", lost[0].Host, lost[0].ID)}
+			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s does not report instance %s", lost[0].Host, lost[0].ID)}
 		}
 	}
 	return Work{}
 }
 
-// MissingSlots returns the slots for which a connected host reports no process of this revision. It
-// ignores slots that are moving off draining hosts.
+// MissingSlots returns the slots in which r should have an instance, but whose connected host reports
+// none. It ignores slots that are moving off draining hosts.
 func (r Revision) MissingSlots(w *World) []Slot {
-	return filter(r.RetainedSlots(w), func(slot Slot) bool {
+	return filter(r.SlotsStayingInPlace(w), func(slot Slot) bool {
 		h := w.Hosts[slot.Host]
 		return h.Connected && h.Reported && len(r.Processes(slot.ID, w)) == 0
 	})
@@ -233,64 +235,64 @@ func (p planner) planDeployAfterCleanup() Work {
 	if work.Kind == WorkNone {
 		return work
 	}
-	if all := p.collectable(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
+	if all := p.pendingCleanups(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
 		return all[0]
 	}
-	if trim := p.planTrim(); trim.Kind != WorkNone {
+	if trim := p.planHistoryCleanup(); trim.Kind != WorkNone {
 		return trim
 	}
 	return work
 }
 
-// planCollect plans to stop and retire a revision that nothing uses or routes to any more.
-func (p planner) planCollect() Work {
-	for _, work := range p.collectable(1) {
+// planRevisionCleanup plans to stop and retire a revision that nothing uses or routes to any more.
+func (p planner) planRevisionCleanup() Work {
+	for _, work := range p.pendingCleanups(1) {
 		return work
 	}
 	return Work{}
 }
 
-// collectable returns the work that stops the unused instances of up to limit revisions.
-func (p planner) collectable(limit int) (all []Work) {
+// pendingCleanups returns one Work per revision that has unused instances to stop, up to limit.
+func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 	var reach *Reachability
 	for _, doc := range p.s.Revisions {
-		if len(all) == limit {
+		if len(cleanups) == limit {
 			break
 		}
 		r := doc.Value
 		if p.s.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.anyOpen() && stoppable(r.Leaving, p.w) {
-				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
+			if !p.hasUnfinishedSaga() && anyStoppable(r.Leaving, p.w) {
+				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || p.s.RetentionReason(r) != "" || p.w.Unreferenced(r.Name) < CollectAfter {
+		if done || p.s.RetentionReason(r) != "" || p.w.UnusedDuration(r.Name) < CollectAfter {
 			continue
 		}
-		if (r.State == RevisionRetired || p.s.IsFailedRelease(r.Name)) && !stoppable(r.Leaving, p.w) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || p.s.IsFailedRelease(r.Name)) && !anyStoppable(r.Leaving, p.w) && len(r.Slots) == 0 {
 			continue // its hosts are disconnected
 		}
 		if reach == nil {
 			reach = new(p.s.Reachability(p.w))
 		}
-		if _, reached := reach.Revision(r.Name); reached {
+		if _, reached := reach.MayRouteToRevision(r.Name); reached {
 			continue
 		}
-		callers, limit := reach.Callers(r.Name), CollectAfter+routing.Grace
+		callers, limit := reach.StaleCallers(r.Name), CollectAfter+routing.AckGracePeriod
 		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
-			limit = routing.Grace + routing.MaxExtension
+			limit = routing.AckGracePeriod + routing.MaxGraceExtension
 		}
-		if !callers.Empty() && p.w.Unreferenced(r.Name) < limit {
+		if !callers.Empty() && p.w.UnusedDuration(r.Name) < limit {
 			continue // avoid blocking the service's worker on these clients
 		}
-		all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + CollectAfter.String()})
+		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + CollectAfter.String()})
 	}
-	return all
+	return cleanups
 }
 
-// stoppable reports whether any slot can be stopped now, because its host is connected or retired.
-func stoppable(slots []Slot, w *World) bool {
+// anyStoppable reports whether any slot can be stopped now, because its host is connected or retired.
+func anyStoppable(slots []Slot, w *World) bool {
 	return slices.ContainsFunc(slots, func(s Slot) bool { return w.Hosts[s.Host].Connected || w.IsRetired(s.Host) })
 }
 
@@ -336,25 +338,25 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 	return ""
 }
 
-// planStrays plans to stop processes that no revision accounts for, typically because their host was
-// disconnected when they were removed.
-func (p planner) planStrays() Work {
-	if strays := p.s.Strays(p.w); len(strays) > 0 {
-		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("instance %s is running on host %s but belongs to no revision", strays[0].Slot, strays[0].Host)}
+// planStopStrays plans to stop processes that have no slot in any revision. Typically, their host was
+// disconnected when the slot was removed.
+func (p planner) planStopStrays() Work {
+	if strays := p.s.StraysToStop(p.w); len(strays) > 0 {
+		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but belongs to no revision", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}
 }
 
-// Strays returns the running processes that no revision has accounted for during a grace period, and
-// that are safe to stop.
-func (s *Snapshot) Strays(w *World) []fleet.Instance {
+// StraysToStop returns the running processes that have no slot in any revision and are safe to stop.
+// A process is included only after a grace period.
+func (s *Snapshot) StraysToStop(w *World) []fleet.Instance {
 	if s.Routes.Value.Withheld {
 		return nil
 	}
 	var out []fleet.Instance
 	var reach *Reachability
 	for _, i := range w.ByService[s.Service] {
-		if i.State == fleet.InstanceExited || !w.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlot(i) || w.Stray(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).strayDelay(i) {
+		if i.State == fleet.InstanceExited || !w.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlot(i) || w.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).gracePeriod(i) {
 			continue
 		}
 		if reach == nil {
@@ -362,7 +364,7 @@ func (s *Snapshot) Strays(w *World) []fleet.Instance {
 		}
 		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
 		// running while a gateway may route to it.
-		if _, reached := reach.Process(i); reached && (reach.All || !s.Revision(i.Revision).Value.Owns(i)) {
+		if _, reached := reach.MayRouteToProcess(i); reached && (reach.All || !s.Revision(i.Revision).Value.Owns(i)) {
 			continue
 		}
 		out = append(out, i)
@@ -379,19 +381,19 @@ type strayFinder struct {
 	w *World
 }
 
-// planClaims plans to free the DNS names that the service has reserved but no longer uses.
-func (p planner) planClaims() Work {
+// planReleaseHostNames plans to free the DNS names that the service has reserved but no longer uses.
+func (p planner) planReleaseHostNames() Work {
 	if len(p.s.UnusedClaims()) == 0 {
 		return Work{}
 	}
-	return Work{Kind: WorkClaims, Reason: "unused host names can be released"}
+	return Work{Kind: WorkReleaseHostNames, Reason: "unused host names can be released"}
 }
 
 // UnusedClaims returns the DNS names that the service has reserved but that no longer appear in its
 // desired state, last applied state or published routes.
 func (s *Snapshot) UnusedClaims() []Doc[string] {
 	return filter(s.Claims, func(c Doc[string]) bool {
-		return !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.Hosts, c.Value) &&
-			!slices.Contains(s.Routes.Value.Plan.Hosts, c.Value)
+		return !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.HostNames, c.Value) &&
+			!slices.Contains(s.Routes.Value.Current.Hosts, c.Value)
 	})
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// Unrecorded returns the running instances whose revision is not in the store. After a backup is
+// UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
-func (s *Snapshot) Unrecorded(w *World) []fleet.Instance {
+func (s *Snapshot) UnrecordedInstances(w *World) []fleet.Instance {
 	return slices.DeleteFunc(strayFinder{s, w}.unroutedInstances(), func(i fleet.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
@@ -19,7 +19,7 @@ func (s *Snapshot) Unrecorded(w *World) []fleet.Instance {
 // unroutedInstances returns the running instances to which the stored routes send no requests.
 func (f strayFinder) unroutedInstances() []fleet.Instance {
 	return filter(f.w.ByService[f.s.Service], func(i fleet.Instance) bool {
-		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
+		routed := RoutesTo(f.s.Routes.Value.Current, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
 		return !routed && i.State != fleet.InstanceExited && !f.w.IsRetired(i.Host)
 	})
 }
@@ -40,14 +40,14 @@ type RestoreProgress struct {
 // clients keep using their cached ones. It waits for all instances of each routed revision to be
 // ready. After the revision's ready timeout, one ready instance is enough.
 func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
-	for _, split := range s.Routes.Value.Plan.Splits {
+	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
 		for _, slot := range rev.Slots {
 			if slices.ContainsFunc(rev.Processes(slot.ID, w), p.Ready) {
 				ready++
 			}
 		}
-		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.ReadyDeadline() {
+		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.EffectiveReadyTimeout() {
 			continue
 		}
 		if rev.Exclusive() && len(p.Unreported) > 0 {
@@ -61,9 +61,9 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 	return false
 }
 
-// cachedPlan guesses the route that gateways still have cached after a restore from backup, by
-// assuming that it leads to every running revision. It only delays stops and is never published.
-func (h routeHistory) cachedPlan() routetable.Route {
+// guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
+// It includes every reported revision, so that none is stopped too early. It is never published.
+func (h routeHistory) guessCachedRoute() routetable.Route {
 	plan := routetable.Route{Service: h.s.Service}
 	for _, i := range h.w.ByService[h.s.Service] {
 		if !RoutesTo(plan, i.Revision) {
@@ -73,8 +73,8 @@ func (h routeHistory) cachedPlan() routetable.Route {
 	return plan
 }
 
-// startBlocked reports whether r's missing instances must not start yet after a store restore: r
-// forbids overlap, and a revision deployed after the backup may still be running.
-func (s *Snapshot) startBlocked(r Revision, w *World) bool {
-	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
+// startBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
+// They wait if r is [MayRouteToRevision.Exclusive] and a revision that the backup lacks may still be running.
+func (s *Snapshot) startBlockedByRestore(r Revision, w *World) bool {
+	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(w)) > 0)
 }

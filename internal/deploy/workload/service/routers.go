@@ -13,21 +13,21 @@ import (
 const roleGateway = "gateway"
 
 // Routers returns the status of everything that routes the service's requests: the gateways sorted by
-// name, then the clients in h.
-func (s *Snapshot) Routers(w *World, h routing.Subscriptions) []routing.Router {
+// name, then the other subscribed clients.
+func (s *Snapshot) Routers(w *World, subs routing.Subscriptions) []routing.Router {
 	views := map[string]routing.Subscription{} // by gateway
-	for _, r := range h.Rows {
+	for _, r := range subs.Subscribers {
 		if _, known := views[r.Name]; r.Role == roleGateway && (r.Connected || !known) { // a gateway that moved to a relay also has a disconnected entry
 			views[r.Name] = r
 		}
 	}
-	out := make([]routing.Router, 0, len(w.Gateways)+len(h.Rows))
+	out := make([]routing.Router, 0, len(w.Gateways)+len(subs.Subscribers))
 	for _, g := range w.Gateways {
-		r := routeHistory{s, w}.gateway(g)
+		r := routeHistory{s, w}.gatewayStatus(g)
 		r.View, r.Outage = views[g.Name].Version, views[g.Name].Outage
 		out = append(out, r)
 	}
-	for _, r := range h.Rows {
+	for _, r := range subs.Subscribers {
 		if r.Role == roleGateway {
 			continue
 		}
@@ -39,15 +39,15 @@ func (s *Snapshot) Routers(w *World, h routing.Subscriptions) []routing.Router {
 }
 
 // RoutingStatus returns the service's [Snapshot.Routers] together with subscriber counts.
-func (s *Snapshot) RoutingStatus(w *World, h routing.Subscriptions) routing.Status {
+func (s *Snapshot) RoutingStatus(w *World, subs routing.Subscriptions) routing.Status {
 	return routing.Status{
-		Service: s.Service, Published: h.Published, Routers: s.Routers(w, h), Callers: h.Callers, Omitted: h.Omitted, UnreachableRelays: h.UnreachableRelays,
+		Service: s.Service, Published: subs.Published, Routers: s.Routers(w, subs), Callers: subs.Callers, Omitted: subs.Omitted, UnreachableRelays: subs.UnreachableRelays,
 		Deleting: s.Desired.Value.Deleted,
 	}
 }
 
-// gateway returns g's routing status, including the old revisions that it may still route to.
-func (h routeHistory) gateway(g KnownGateway) routing.Router {
+// gatewayStatus returns g's routing status, including the old revisions that it may still route to.
+func (h routeHistory) gatewayStatus(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
 	r.State, r.StatusText = g.syncState(h.s, h.w)
 	r.Serving, r.Persisted = g.TableVersions()
@@ -60,10 +60,10 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and saves the current routes, or is retired"
 		return r
 	}
-	for _, p := range h.plansSince(floor) {
+	for _, p := range h.routesSince(floor) {
 		for _, split := range p.Splits {
 			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-				if !split.Hold && !RoutesTo(h.s.Routes.Value.Plan, rev) && !slices.Contains(r.MayRoute, rev) {
+				if !split.Hold && !RoutesTo(h.s.Routes.Value.Current, rev) && !slices.Contains(r.MayRoute, rev) {
 					r.MayRoute = append(r.MayRoute, rev)
 				}
 			}
@@ -96,9 +96,8 @@ func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, strin
 	return routing.SyncCurrent, "current"
 }
 
-// StrandedCredits is request capacity reserved for a gateway that hosts can no longer reach. One
-// credit permits one concurrent request. Other gateways cannot use the credits until that gateway
-// reconnects, restarts, is known to have exited, or is retired.
+// StrandedCredits counts the credits held by a gateway that hosts can no longer reach. Other gateways
+// cannot use them until that gateway reconnects, restarts, is known to have exited, or is retired.
 type StrandedCredits struct {
 	Gateway string
 	// Credits is the number stranded, out of the Total of all live instances.

@@ -35,7 +35,7 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 	}
 	at := func(counter uint64) view.Version { return view.Version{Incarnation: "i", Epoch: 1, Counter: counter} }
 	s := &Snapshot{Service: "s", Routes: Doc[Routes]{Version: 20, Value: Routes{
-		Service: "s", Plan: plan("s-00002"), Earlier: []PublishedPlan{{Sequence: 10, Plan: plan("s-00001")}},
+		Service: "s", Current: plan("s-00002"), Earlier: []PublishedRoute{{Sequence: 10, Route: plan("s-00001")}},
 	}}}
 	serves := func(serves, persisted uint64, sinceLastSeen time.Duration) *routing.GatewayState {
 		return &routing.GatewayState{Connected: sinceLastSeen == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: sinceLastSeen}
@@ -46,7 +46,7 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 		{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
 		{Gateway: Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20)}},
 	}}
-	h := routing.Subscriptions{Rows: []routing.Subscription{
+	h := routing.Subscriptions{Subscribers: []routing.Subscription{
 		{Role: "gateway", Name: "g1", Connected: true, Version: at(7), Current: true},
 		{Role: "service", Name: "web", Connected: true, Version: at(6), Behind: 5 * time.Second},
 		{Role: "service", Name: "late", Connected: true, Version: at(5), Behind: time.Minute},
@@ -77,16 +77,16 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 		t.Error(d)
 	}
 	// The gateways listed as stale are the ones that block stopping the first revision.
-	reason, reached := s.Reachability(w).Revision("s-00001")
+	reason, reached := s.Reachability(w).MayRouteToRevision("s-00001")
 	if !reached || reason != "gateway g4 has routes that are not in the store" {
 		t.Errorf("reason = %q, want g4's unknown routes", reason)
 	}
 	w.Gateways = w.Gateways[:3]
-	if reason, reached := s.Reachability(w).Revision("s-00001"); !reached || reason != "gateway g2 may still route to it" {
+	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00001"); !reached || reason != "gateway g2 may still route to it" {
 		t.Errorf("reason = %q, want g2's stale routes", reason)
 	}
 	w.Gateways = w.Gateways[:1]
-	if reason, reached := s.Reachability(w).Revision("s-00001"); reached {
+	if reason, reached := s.Reachability(w).MayRouteToRevision("s-00001"); reached {
 		t.Errorf("the revision is still reachable: %q", reason)
 	}
 }

@@ -35,7 +35,7 @@ type CorruptRecord struct {
 type Snapshot struct {
 	Service   string
 	Desired   Doc[Desired]
-	Catalog   Doc[Catalog]
+	Catalog   Doc[Catalog] // the last successfully applied state
 	Routes    Doc[Routes]
 	Revisions []Doc[Revision]    // sorted by number
 	Sagas     []Doc[saga.Record] // sorted by ID
@@ -56,8 +56,8 @@ type World struct {
 	Instances map[string][]fleet.Instance
 	// ByService holds the same processes, keyed by service.
 	ByService map[string][]fleet.Instance
-	// Expired is true for hosts that have been unreachable long enough to count as lost, and that no
-	// reachable gateway is in contact with.
+	// Expired is the set of hosts that count as lost because they are revoked or have long been
+	// unreachable. A host that a gateway can still reach does not time out.
 	Expired map[string]bool
 	// GatewayByHost maps a host to a reachable gateway that it is connected to.
 	GatewayByHost map[string]string
@@ -71,25 +71,24 @@ type World struct {
 	Load map[string]int
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
-	// MayPick returns the clients whose cached endpoint lists may still include any of the instances.
+	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.
 	// It may be nil.
-	MayPick func(service string, instances []string) routing.StaleCallers
+	StaleCallers func(service string, instances []string) routing.StaleCallers
 	// Incarnation and Sequence identify the store and its last commit.
 	Incarnation string
 	Sequence    uint64
-	// Due reports whether a saga's retry delay has elapsed on the leader's clock.
-	Due func(rec saga.Record) bool
-	// Parked returns why this build cannot resume an unfinished saga, or "" if it can.
-	Parked func(rec saga.Record) string
-	// Unreferenced returns how long the leader has observed the revision to be unused.
-	Unreferenced func(revision string) time.Duration
+	// RetryDue reports whether a saga's retry delay has elapsed on the leader's clock.
+	RetryDue func(rec saga.Record) bool
+	// CannotResumeReason returns why this build cannot resume an unfinished saga, or "" if it can.
+	CannotResumeReason func(rec saga.Record) string
+	// UnusedDuration returns how long the leader has observed the revision to be unused.
+	UnusedDuration func(revision string) time.Duration
 	// WarmExpired reports whether the revision has been kept for a fast rollback for long enough.
 	WarmExpired func(revision string) bool
-	// NewExits takes a [SlotKey] and the slot's total number of unexpected exits, and returns how many
-	// should now be added to the event history.
-	NewExits func(key string, all int) int
-	// Stray returns how long the leader has observed the slot with this [SlotKey] running unassigned.
-	Stray func(key string) time.Duration
+	// ExitsToRecord returns how many of a slot's unexpected exits to add to the event history now.
+	ExitsToRecord func(slotKey string, totalExits int) int
+	// StrayDuration returns how long the process with this [SlotKey] has been seen running unassigned.
+	StrayDuration func(slotKey string) time.Duration
 	// Ejected reports whether a once-ready instance now fails its health checks. It may be nil.
 	Ejected func(service, instance string) bool
 	// Unverified reports whether an instance is not ready, or nothing is reporting on its health. It
@@ -146,10 +145,9 @@ func (s *Snapshot) Saga(id string) Doc[saga.Record] {
 	return Doc[saga.Record]{}
 }
 
-// NextRevision returns the next revision number. It skips numbers used by running processes,
-// including those of a deleted service or replaced store, so that they are not mistaken for the new
-// revision.
-func (s *Snapshot) NextRevision(w *World) int32 {
+// NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
+// use, so that leftovers of a deleted service or replaced store are not mistaken for that revision.
+func (s *Snapshot) NextRevisionNumber(w *World) int32 {
 	n := s.Catalog.Value.LastRevision
 	for _, r := range s.Revisions {
 		n = max(n, r.Value.Number)
@@ -203,8 +201,8 @@ func RevisionName(service string, number int32) string {
 	return fmt.Sprintf("%s-%05d", service, number)
 }
 
-// RequestGroup names the gateway queue for the revision's requests: its own, or a shared one from its
-// template. Both names start with the service name, so services never share a group.
+// RequestGroup returns the name of the revision's request group, which is its own unless the template
+// names a shared one. The name starts with the service's, so services never share a request group.
 func (r Revision) RequestGroup() string {
 	if r.Template.Group != "" {
 		return r.Service + "." + r.Template.Group
@@ -226,7 +224,7 @@ func (r Revision) Owns(i fleet.Instance) bool {
 	return i.Revision == r.Name && i.RevisionUID == r.UID
 }
 
-// Processes returns the reported processes in a slot that have this revision's UID.
+// Processes returns this revision's processes in the given slot, as last reported by the hosts.
 func (r Revision) Processes(slot string, w *World) []fleet.Instance {
 	other := func(i fleet.Instance) bool { return i.RevisionUID != r.UID }
 	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
@@ -235,8 +233,8 @@ func (r Revision) Processes(slot string, w *World) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(w.Instances[slot]), other)
 }
 
-// ReadyDeadline returns how long instances may take to become ready: ReadyTimeout or its default.
-func (t Template) ReadyDeadline() time.Duration {
+// EffectiveReadyTimeout returns how long instances may take to become ready: ReadyTimeout or its default.
+func (t Template) EffectiveReadyTimeout() time.Duration {
 	return cmp.Or(max(t.ReadyTimeout, 0), time.Minute)
 }
 
@@ -247,7 +245,7 @@ func (t Template) MaxConcurrency() int {
 
 // DrainTime returns how long a stopping instance may take to finish its in-flight requests.
 func (t Template) DrainTime() time.Duration {
-	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrain)
+	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrainTimeout)
 }
 
 // filter returns a new slice with the elements that match, or nil if none does.

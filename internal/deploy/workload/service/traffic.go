@@ -10,38 +10,37 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// DesiredShares returns the requested traffic split with every revision named. The share that follows
-// the latest revision goes to the one named by latest. All others must exist, but may be retired,
-// because a retired revision is restarted before it gets traffic.
-func (s *Snapshot) DesiredShares(latest string) ([]TrafficShare, error) {
-	targets := s.DesiredFor(latest).Traffic
+// DesiredShares returns the requested traffic split, with the "latest" alias resolved to
+// latestRevision. Every other revision in the split must exist, but may be retired.
+func (s *Snapshot) DesiredShares(latestRevision string) ([]TrafficShare, error) {
+	targets := s.DesiredFor(latestRevision).Traffic
 	if len(targets) == 0 {
 		targets = []Target{{Percent: 100}}
 	}
-	var parts []TrafficShare
+	var shares []TrafficShare
 	for _, t := range targets {
-		name := cmp.Or(t.Revision, latest)
+		name := cmp.Or(t.Revision, latestRevision)
 		if name == "" {
 			continue // no revision exists yet
 		}
 		r := s.Revision(name)
-		if name != latest && !r.Exists() {
+		if name != latestRevision && !r.Exists() { // a retired revision is restarted before it gets traffic
 			return nil, fmt.Errorf("cannot send traffic to revision %s: it does not exist", name)
 		}
 		group := name
 		if r.Exists() {
 			group = r.Value.RequestGroup()
 		}
-		parts = addShare(parts, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
+		shares = addShare(shares, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
 	}
-	return parts, checkGroupConflicts(parts)
+	return shares, checkGroupConflicts(shares)
 }
 
-// checkGroupConflicts rejects routing to two revisions that share a request group (a gateway queue),
-// because a queued request does not record which revision it is for.
-func checkGroupConflicts(parts []TrafficShare) error {
+// checkGroupConflicts rejects routing to two revisions that share a request group, because a queued
+// request does not record its revision.
+func checkGroupConflicts(shares []TrafficShare) error {
 	revisionByGroup := map[string]string{}
-	for _, p := range parts {
+	for _, p := range shares {
 		if p.Percent == 0 && p.Tag == "" {
 			continue
 		}
@@ -53,9 +52,9 @@ func checkGroupConflicts(parts []TrafficShare) error {
 	return nil
 }
 
-// TargetLatest returns the existing revision that should count as the latest: the target of a
-// requested rollback, or else the one that is currently recorded as the latest.
-func (s *Snapshot) TargetLatest() string {
+// EffectiveLatestRevision returns the target of a requested rollback, or else the latest revision
+// that was deployed.
+func (s *Snapshot) EffectiveLatestRevision() string {
 	latest := s.Catalog.Value.Latest
 	if r := s.Revision(latest); r.Exists() && s.matchesDesired(r.Value) {
 		return latest
@@ -74,41 +73,40 @@ const EffectDesiredTraffic = "desired traffic"
 
 // DesiredTrafficKey returns a string that changes whenever the desired traffic or host names do.
 func (s *Snapshot) DesiredTrafficKey() string {
-	parts, err := s.DesiredShares(s.TargetLatest())
+	shares, err := s.DesiredShares(s.EffectiveLatestRevision())
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprint(parts, s.EffectiveDesired().AllHostNames())
+	return fmt.Sprint(shares, s.EffectiveDesired().AllHostNames())
 }
 
-// UpdatedCatalog returns the service's applied state with the traffic split set to parts and the
-// given latest revision. A revision that loses the largest share is added to the rollback history.
-// Once it has no traffic, it keeps running for the duration warm to allow a fast rollback, unless
-// revisions must not overlap.
-func (s *Snapshot) UpdatedCatalog(parts []TrafficShare, latest string, now time.Time, warm time.Duration) Catalog {
+// UpdatedCatalog returns the catalog with a new traffic split and latest revision. It also updates
+// the rollback history. keepWarmFor is how long the previous revision keeps running for a fast
+// rollback once it has no traffic.
+func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time.Time, keepWarmFor time.Duration) Catalog {
 	c := s.Catalog.Value
-	before, after := Primary(c.Traffic), Primary(parts)
+	before, after := Primary(c.Traffic), Primary(shares)
 	served := c.Serves
-	c.Traffic, c.Latest = parts, latest
+	c.Traffic, c.Latest = shares, latest
 	if before != "" && before != after {
-		c.Earlier = append([]PastPrimary{{Revision: before, Ended: now}}, c.Earlier...)
-		c.Earlier = c.Earlier[:min(len(c.Earlier), MaxRetiredRevisions)]
+		c.PastPrimaries = append([]PastPrimary{{Revision: before, Ended: now}}, c.PastPrimaries...)
+		c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
 	if c.Serves(c.Warm) {
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
-	left := slices.IndexFunc(c.Earlier, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
-	if warm > 0 && left >= 0 && !s.Revision(c.Earlier[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
-		c.Warm, c.WarmUntil = c.Earlier[left].Revision, now.Add(warm)
+	left := slices.IndexFunc(c.PastPrimaries, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
+	if keepWarmFor > 0 && left >= 0 && !s.Revision(c.PastPrimaries[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
+		c.Warm, c.WarmUntil = c.PastPrimaries[left].Revision, now.Add(keepWarmFor)
 	}
 	return c
 }
 
 // Primary returns the revision with the largest traffic share, or "" if none has traffic.
-func Primary(parts []TrafficShare) string {
+func Primary(shares []TrafficShare) string {
 	primary, highest := "", 0
-	for _, p := range parts {
+	for _, p := range shares {
 		if p.Percent > highest {
 			primary, highest = p.Revision, p.Percent
 		}
@@ -120,24 +118,24 @@ func Primary(parts []TrafficShare) string {
 // service.
 func (r Revision) Exclusive() bool { return r.Template.Handover == HandoverExclusive }
 
-// addShare appends p to parts, or merges it into the same revision's share unless tags conflict.
-func addShare(parts []TrafficShare, p TrafficShare) []TrafficShare {
-	for i, o := range parts {
+// addShare appends p to shares, or merges it into the same revision's share unless tags conflict.
+func addShare(shares []TrafficShare, p TrafficShare) []TrafficShare {
+	for i, o := range shares {
 		if o.Revision == p.Revision && (o.Tag == p.Tag || o.Tag == "" || p.Tag == "") {
-			parts[i].Percent += p.Percent
-			parts[i].Tag = cmp.Or(o.Tag, p.Tag)
-			return parts
+			shares[i].Percent += p.Percent
+			shares[i].Tag = cmp.Or(o.Tag, p.Tag)
+			return shares
 		}
 	}
-	return append(parts, p)
+	return append(shares, p)
 }
 
-// PlanRoutes builds the route that splits requests for the DNS names in hosts according to parts.
-// Request limits come from the revision with the largest share.
-func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.Route {
-	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
+// BuildRoute returns the route that divides requests for hostNames according to shares. Request
+// limits come from the revision with the largest share.
+func (s *Snapshot) BuildRoute(shares []TrafficShare, hostNames []string) routetable.Route {
+	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hostNames)}
 	primary := TrafficShare{Percent: -1}
-	for _, p := range parts {
+	for _, p := range shares {
 		if p.Percent > primary.Percent {
 			primary = p
 		}
@@ -156,14 +154,13 @@ func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.R
 	return r
 }
 
-// CatalogRoutes builds the route for the last successfully applied traffic split and host names.
-func (s *Snapshot) CatalogRoutes() routetable.Route {
+// AppliedRoute builds the route for the last successfully applied traffic split and host names.
+func (s *Snapshot) AppliedRoute() routetable.Route {
 	c := s.Catalog.Value
-	return s.PlanRoutes(c.Traffic, c.Hosts)
+	return s.BuildRoute(c.Traffic, c.HostNames)
 }
 
-// WithQueueing returns a copy of r that makes gateways queue all requests instead of dispatching
-// them.
+// WithQueueing returns a copy of r that makes gateways queue all requests instead of forwarding them.
 func WithQueueing(r routetable.Route) routetable.Route {
 	r.Splits = slices.Clone(r.Splits)
 	for i := range r.Splits {
@@ -179,8 +176,8 @@ func RoutesTo(r routetable.Route, revision string) bool {
 	})
 }
 
-// PlanText describes a route, such as "90% to web-00001, 10% to web-00002".
-func PlanText(r routetable.Route) string {
+// RouteText describes a route, such as "90% to web-00001, 10% to web-00002".
+func RouteText(r routetable.Route) string {
 	switch {
 	case r.Deleted:
 		return "withdrawn"

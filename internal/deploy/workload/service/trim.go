@@ -7,27 +7,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 )
 
-// Excess lists the records beyond the retention limits, oldest first.
-type Excess struct {
+// ExcessHistory lists the records beyond the retention limits, oldest first.
+type ExcessHistory struct {
 	Revisions []Doc[Revision]
 	Sagas     []Doc[saga.Record]
 	Events    []Doc[string]
 }
 
-func (p planner) planTrim() Work {
+func (p planner) planHistoryCleanup() Work {
 	if len(p.s.Revisions) <= MaxRetiredRevisions && len(p.s.Sagas) <= MaxFinishedSagas+1 && len(p.s.Events) <= MaxEvents {
 		return Work{} // fast path
 	}
-	e := p.s.Excess()
+	e := p.s.ExcessHistory()
 	if len(e.Revisions) <= historySlack && len(e.Sagas) <= historySlack && len(e.Events) <= eventSlack {
 		return Work{}
 	}
-	return Work{Kind: WorkTrim, Reason: "history exceeds the retention limits"}
+	return Work{Kind: WorkTrimHistory, Reason: "history exceeds the retention limits"}
 }
 
-// Excess returns the retired revisions, finished sagas and events beyond the retention limits.
-func (s *Snapshot) Excess() Excess {
-	var e Excess
+// ExcessHistory returns the retired revisions, finished sagas and events beyond the retention limits.
+func (s *Snapshot) ExcessHistory() ExcessHistory {
+	var e ExcessHistory
 	for _, r := range s.Revisions {
 		if r.Value.State == RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 && !s.Desired.Value.TargetsRevision(r.Value.Name) {
 			e.Revisions = append(e.Revisions, r)

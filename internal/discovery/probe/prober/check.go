@@ -41,9 +41,8 @@ type Check struct {
 // Dial opens a connection, as net.Dialer does.
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// probe runs one check. It uses a new connection, because an existing one would not detect a closed
-// port.
-func (t *Target) probe(ctx context.Context, dial Dial) Probe {
+// probe runs one check. It always opens a new connection, so that it detects a closed port.
+func (t *Target) probe(ctx context.Context, dial Dial) Sample {
 	timeout := cmp.Or(t.Check.Timeout, time.Second)
 	start := time.Now()
 	probeCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -58,9 +57,9 @@ func (t *Target) probe(ctx context.Context, dial Dial) Probe {
 	default:
 		err = t.checkTCP(probeCtx, dialer.Dial)
 	}
-	l := Probe{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
-	l.Result, l.Detail = classifyError(err)
-	return l
+	sample := Sample{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
+	sample.Result, sample.Detail = classifyError(err)
+	return sample
 }
 
 // countingDialer counts the bytes transferred on the connections that it opens.
@@ -83,23 +82,23 @@ func (w *countingDialer) Dial(ctx context.Context, network, address string) (net
 
 type countingConn struct {
 	net.Conn
-	w *countingDialer
+	dialer *countingDialer
 }
 
 func (c *countingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.w.bytes.Add(int64(n))
+	c.dialer.bytes.Add(int64(n))
 	return n, err
 }
 
 func (c *countingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	c.w.bytes.Add(int64(n))
+	c.dialer.bytes.Add(int64(n))
 	return n, err
 }
 
 // classifyError converts a check's error to a result and a description.
-func classifyError(err error) (eligibility.Result, string) {
+func classifyError(err error) (eligibility.ProbeResult, string) {
 	var timeout net.Error
 	switch {
 	case err == nil:
@@ -123,8 +122,7 @@ func (t *Target) checkTCP(ctx context.Context, dial Dial) error {
 // instanceHeader optionally identifies the responding instance, which reveals a reused address.
 const instanceHeader = "Fairlead-Instance"
 
-// maxBodyBytes limits how much of a response body is read.
-const maxBodyBytes = 4 << 10
+const maxResponseBodyBytes = 4 << 10
 
 func (t *Target) checkHTTP(ctx context.Context, dial Dial) error {
 	path := "/" + strings.TrimPrefix(t.Check.Path, "/")
@@ -140,7 +138,7 @@ func (t *Target) checkHTTP(ctx context.Context, dial Dial) error {
 		return err
 	}
 	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, io.LimitReader(resp.Body, maxBodyBytes)); err != nil {
+	if _, err := io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBodyBytes)); err != nil {
 		return err
 	}
 	if resp.StatusCode < 200 || resp.StatusCode > 399 {

@@ -26,35 +26,35 @@ const (
 type outbox struct {
 	ready chan struct{} // signals that results are queued
 
-	mu      sync.Mutex
-	handles map[string]uint32 // by instance ID; nil while disconnected
-	queue   []queuedResult
-	dropped uint64 // results never sent
+	mu         sync.Mutex
+	numericIDs map[string]uint32 // by instance ID; nil while disconnected
+	queue      []queuedResult
+	dropped    uint64 // results never sent
 }
 
 type queuedResult struct {
-	Probe
+	Sample
 	at time.Time
 }
 
 func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1)} }
 
-// setHandles sets the numeric IDs (handles) that identify instances on the current stream. Results
-// for instances that have none are dropped.
-func (o *outbox) setHandles(handles map[string]uint32) {
+// setNumericIDs sets the numbers that identify instances on the current stream, by instance ID. A nil
+// map means that the stream has closed, and drops the queued results.
+func (o *outbox) setNumericIDs(numericIDs map[string]uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if handles == nil {
+	if numericIDs == nil {
 		o.dropped += uint64(len(o.queue))
 		o.queue = nil
 	}
-	o.handles = handles
+	o.numericIDs = numericIDs
 }
 
-func (o *outbox) add(l Probe) {
+func (o *outbox) add(sample Sample) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.handles == nil {
+	if o.numericIDs == nil {
 		o.dropped++
 		return
 	}
@@ -62,11 +62,10 @@ func (o *outbox) add(l Probe) {
 		o.dropped++
 		o.queue = o.queue[1:]
 	}
-	o.queue = append(o.queue, queuedResult{l, time.Now()})
+	o.queue = append(o.queue, queuedResult{sample, time.Now()})
 	notify.Signal(o.ready)
 }
 
-// nextBatch dequeues up to maxBatchSize results.
 func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -74,13 +73,13 @@ func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 	for len(o.queue) > 0 && len(batch) < maxBatchSize {
 		w := o.queue[0]
 		o.queue = o.queue[1:]
-		handle, named := o.handles[w.ID]
+		handle, named := o.numericIDs[w.ID]
 		if !named {
 			o.dropped++
 			continue
 		}
 		batch = append(batch, &pb.ProbeSample{
-			Instance: handle, Result: resultProtos[w.Result], AgeMs: millis(now.Sub(w.at)), DurationMs: millis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
+			Instance: handle, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
 		})
 	}
 	if len(o.queue) == 0 {
@@ -94,7 +93,7 @@ var resultProtos = [...]pb.ProbeResult{
 	eligibility.TimedOut: pb.ProbeResult_PROBE_RESULT_TIMED_OUT, eligibility.Refused: pb.ProbeResult_PROBE_RESULT_REFUSED,
 }
 
-func millis(d time.Duration) uint32 {
+func clampedMillis(d time.Duration) uint32 {
 	return uint32(min(max(d.Milliseconds(), 0), int64(time.Hour/time.Millisecond)))
 }
 
@@ -117,17 +116,16 @@ func (o *outbox) droppedCount() float64 {
 	return float64(o.dropped)
 }
 
-type metrics struct{ probes *prometheus.CounterVec }
-
-func newMetrics(name string, in *prometheus.Registry, out *outbox) *metrics {
-	label := prometheus.Labels{"prober": name}
-	m := &metrics{probes: prometheus.NewCounterVec(prometheus.CounterOpts{
+// registerMetrics registers the prober's metrics, unless reg is nil, and returns the probe counter.
+func registerMetrics(proberName string, reg *prometheus.Registry, out *outbox) *prometheus.CounterVec {
+	label := prometheus.Labels{"prober": proberName}
+	probes := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_prober_probes_total", Help: "Probes performed, by result.", ConstLabels: label,
-	}, []string{"result"})}
-	if in != nil {
-		in.MustRegister(m.probes, prometheus.NewCounterFunc(prometheus.CounterOpts{
+	}, []string{"result"})
+	if reg != nil {
+		reg.MustRegister(probes, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "fairlead_prober_dropped_results_total", Help: "Probe results dropped without being sent to the control plane.", ConstLabels: label,
 		}, out.droppedCount))
 	}
-	return m
+	return probes
 }

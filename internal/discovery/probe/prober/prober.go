@@ -28,10 +28,10 @@ type Target struct {
 	SoleProber bool
 }
 
-// Probe is the result of checking a target once.
-type Probe struct {
+// Sample is the result of probing a target once.
+type Sample struct {
 	ID       string // of the target
-	Result   eligibility.Result
+	Result   eligibility.ProbeResult
 	Detail   string // describes a failure
 	Duration time.Duration
 	Bytes    int // approximate network usage
@@ -39,29 +39,28 @@ type Probe struct {
 
 // Config configures a Prober. Report receives each result and is called concurrently.
 type Config struct {
-	// Name seeds the offsets within each interval, so that probers check a shared target at different
-	// times.
+	// Name seeds the schedule, so that probers check a shared target at different times.
 	Name   string
-	Report func(Probe)
+	Report func(Sample)
 	// Dial connects to targets. The default is a net.Dialer.
 	Dial Dial
 }
 
 // Prober periodically probes a set of targets.
 type Prober struct {
-	cfg            Config
-	mu             sync.Mutex
-	targets        map[string]*targetState // by instance ID
-	lastCrossCheck time.Time
-	wake           chan struct{}
+	cfg              Config
+	mu               sync.Mutex
+	targets          map[string]*targetState // by instance ID
+	lastNetworkCheck time.Time
+	wake             chan struct{}
 }
 
 type targetState struct {
 	Target
-	next      time.Time // when the next probe is due
-	staggered bool      // next includes the target's offset within the interval
-	inFlight  bool
-	removed   bool // no longer assigned to this prober
+	nextProbeAt time.Time
+	staggered   bool // nextProbeAt has been offset to spread probes over the interval
+	inFlight    bool
+	removed     bool // no longer assigned to this prober
 }
 
 // New returns a Prober with no targets.
@@ -80,21 +79,21 @@ func (p *Prober) Assign(targets []Target) {
 	now, old := time.Now(), p.targets
 	p.targets = make(map[string]*targetState, len(targets))
 	for _, t := range targets {
-		w := old[t.ID]
-		if w == nil || w.Address != t.Address {
-			w = &targetState{next: now.Add(p.offset(t))}
+		state := old[t.ID]
+		if state == nil || state.Address != t.Address {
+			state = &targetState{nextProbeAt: now.Add(p.offset(t))}
 		} else {
 			delete(old, t.ID)
-			w.staggered = w.staggered && w.Interval == t.Interval
+			state.staggered = state.staggered && state.Interval == t.Interval
 		}
-		if latest := now.Add(t.Interval); w.next.After(latest) {
-			w.next = latest
+		if latest := now.Add(t.Interval); state.nextProbeAt.After(latest) {
+			state.nextProbeAt = latest
 		}
-		w.Target = t
-		p.targets[t.ID] = w
+		state.Target = t
+		p.targets[t.ID] = state
 	}
-	for _, w := range old {
-		w.removed = true
+	for _, state := range old {
+		state.removed = true
 	}
 	notify.Signal(p.wake)
 }
@@ -115,8 +114,8 @@ func (p *Prober) offset(t Target) time.Duration {
 func (p *Prober) ProbeNow(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.targets[id]; w != nil && !w.inFlight {
-		w.next = time.Now()
+	if state := p.targets[id]; state != nil && !state.inFlight {
+		state.nextProbeAt = time.Now()
 		notify.Signal(p.wake)
 	}
 }
@@ -125,7 +124,7 @@ func (p *Prober) ProbeNow(id string) {
 func (p *Prober) Run(ctx context.Context) {
 	var inFlight sync.WaitGroup
 	defer inFlight.Wait()
-	limit := make(chan struct{}, maxConcurrent)
+	limit := make(chan struct{}, maxConcurrentProbes)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -136,7 +135,7 @@ func (p *Prober) Run(ctx context.Context) {
 		case <-timer.C:
 		}
 		due, next := p.claimDue(time.Now())
-		for _, w := range due {
+		for _, state := range due {
 			select {
 			case limit <- struct{}{}:
 			case <-ctx.Done():
@@ -144,7 +143,7 @@ func (p *Prober) Run(ctx context.Context) {
 			}
 			inFlight.Go(func() {
 				defer func() { <-limit }()
-				p.probe(ctx, w)
+				p.probe(ctx, state)
 			})
 		}
 		timer.Reset(next)
@@ -152,101 +151,101 @@ func (p *Prober) Run(ctx context.Context) {
 }
 
 // claimDue marks the due targets as in flight and returns them, with the time until the next is due.
-func (p *Prober) claimDue(now time.Time) (due []*targetState, next time.Duration) {
+func (p *Prober) claimDue(now time.Time) (due []*targetState, untilNext time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	next = time.Minute
-	for _, w := range p.targets {
-		switch wait := w.next.Sub(now); {
-		case w.inFlight:
+	untilNext = time.Minute
+	for _, state := range p.targets {
+		switch wait := state.nextProbeAt.Sub(now); {
+		case state.inFlight:
 		case wait <= 0:
-			w.inFlight = true
-			due = append(due, w)
+			state.inFlight = true
+			due = append(due, state)
 		default:
-			next = min(next, wait)
+			untilNext = min(untilNext, wait)
 		}
 	}
 	slices.SortFunc(due, func(a, b *targetState) int { return cmp.Compare(a.ID, b.ID) })
-	return due, next
+	return due, untilNext
 }
 
 // probe checks a target, reports the result and schedules the next probe.
-func (p *Prober) probe(ctx context.Context, w *targetState) {
+func (p *Prober) probe(ctx context.Context, state *targetState) {
 	p.mu.Lock()
-	t := w.Target
+	t := state.Target
 	p.mu.Unlock()
-	l := t.probe(ctx, p.cfg.Dial)
-	if l.Result == eligibility.Refused {
-		p.crossCheck(ctx, w)
+	sample := t.probe(ctx, p.cfg.Dial)
+	if sample.Result == eligibility.Refused {
+		p.checkOwnNetwork(ctx, state) // the control plane needs these results before the refusal
 	}
-	p.report(ctx, w, l)
-	if l.Result == eligibility.Refused && t.SoleProber && retry.Sleep(ctx, confirmDelay) {
-		p.report(ctx, w, t.probe(ctx, p.cfg.Dial))
+	p.report(ctx, state, sample)
+	if sample.Result == eligibility.Refused && t.SoleProber && retry.Sleep(ctx, confirmDelay) {
+		p.report(ctx, state, t.probe(ctx, p.cfg.Dial))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w.inFlight = false
+	state.inFlight = false
 	now := time.Now()
-	switch w.next = w.next.Add(w.Interval); {
-	case !w.staggered:
-		w.staggered, w.next = true, now.Add(p.offset(w.Target))
-	case w.next.Before(now): // running late; do not burst to catch up
-		w.next = now.Add(w.Interval)
+	switch state.nextProbeAt = state.nextProbeAt.Add(state.Interval); {
+	case !state.staggered:
+		state.staggered, state.nextProbeAt = true, now.Add(p.offset(state.Target))
+	case state.nextProbeAt.Before(now): // running late; do not burst to catch up
+		state.nextProbeAt = now.Add(state.Interval)
 	}
 	notify.Signal(p.wake)
 }
 
 const (
-	// maxConcurrent limits the probes in flight, excluding cross-checks. It covers a full
-	// assignment of hanging targets in one interval.
-	maxConcurrent = 512
-	// confirmDelay is how long a sole prober waits before retrying a refused connection.
+	// maxConcurrentProbes limits the scheduled probes in flight. It is high enough to stay on schedule
+	// even if every target times out.
+	maxConcurrentProbes = 512
+	// confirmDelay is the wait before retrying a refused connection, if no other prober has the target.
 	confirmDelay = 200 * time.Millisecond
-	// crossCheckInterval is the minimum time between cross-checks.
-	crossCheckInterval = 5 * time.Second
-	// crossCheckSize is the number of other targets needed to detect that the prober is partitioned.
-	crossCheckSize = 4
+	// When a connection is refused, the prober tests its own network by probing networkCheckSize other
+	// targets, at most once per networkCheckInterval.
+	networkCheckInterval = 5 * time.Second
+	networkCheckSize     = 4
 )
 
-// crossCheck probes a few other targets before a refused connection is reported. If they also refuse,
-// the prober's network is at fault, and the control plane must learn that first.
-func (p *Prober) crossCheck(ctx context.Context, from *targetState) {
+// checkOwnNetwork probes a few targets other than refusedTarget and reports the results. If they also
+// refuse connections, the control plane can tell that the prober's network is at fault.
+func (p *Prober) checkOwnNetwork(ctx context.Context, refusedTarget *targetState) {
 	var probing sync.WaitGroup
 	defer probing.Wait()
-	for _, w := range p.crossCheckTargets(from) {
+	for _, state := range p.pickNetworkCheckTargets(refusedTarget) {
 		probing.Go(func() {
 			p.mu.Lock()
-			t := w.Target
+			t := state.Target
 			p.mu.Unlock()
-			p.report(ctx, w, t.probe(ctx, p.cfg.Dial))
+			p.report(ctx, state, t.probe(ctx, p.cfg.Dial))
 		})
 	}
 }
 
-// crossCheckTargets picks a few other targets to probe when the target from has refused a connection,
-// to test the prober's own network. It returns nil if it did so too recently.
-func (p *Prober) crossCheckTargets(from *targetState) (others []*targetState) {
+// pickNetworkCheckTargets picks a few targets other than refusedTarget, to test the prober's own
+// network. It returns nil if the last test was less than networkCheckInterval ago.
+func (p *Prober) pickNetworkCheckTargets(refusedTarget *targetState) (others []*targetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if !p.lastCrossCheck.IsZero() && now.Sub(p.lastCrossCheck) < crossCheckInterval {
+	if !p.lastNetworkCheck.IsZero() && now.Sub(p.lastNetworkCheck) < networkCheckInterval {
 		return nil
 	}
-	p.lastCrossCheck = now
-	for _, w := range p.targets { // any targets will do
-		if w != from && len(others) < crossCheckSize {
-			others = append(others, w)
+	p.lastNetworkCheck = now
+	for _, state := range p.targets { // any targets will do
+		if state != refusedTarget && len(others) < networkCheckSize {
+			others = append(others, state)
 		}
 	}
 	return others
 }
 
 // report delivers a result unless the probe was canceled or its target was unassigned.
-func (p *Prober) report(ctx context.Context, w *targetState, l Probe) {
+func (p *Prober) report(ctx context.Context, state *targetState, sample Sample) {
 	p.mu.Lock()
-	gone := w.removed
+	gone := state.removed
 	p.mu.Unlock()
 	if ctx.Err() == nil && !gone {
-		p.cfg.Report(l)
+		p.cfg.Report(sample)
 	}
 }

@@ -23,10 +23,10 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // startProber starts a prober and returns it with a channel of its results.
-func startProber(t *testing.T, targets ...Target) (*Prober, <-chan Probe) {
+func startProber(t *testing.T, targets ...Target) (*Prober, <-chan Sample) {
 	t.Helper()
-	seen := make(chan Probe, 1000)
-	p := New(Config{Report: func(l Probe) { seen <- l }})
+	seen := make(chan Sample, 1000)
+	p := New(Config{Report: func(l Sample) { seen <- l }})
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { p.Run(ctx) })
@@ -35,14 +35,14 @@ func startProber(t *testing.T, targets ...Target) (*Prober, <-chan Probe) {
 	return p, seen
 }
 
-func next(t *testing.T, seen <-chan Probe) Probe {
+func next(t *testing.T, seen <-chan Sample) Sample {
 	t.Helper()
 	select {
 	case l := <-seen:
 		return l
 	case <-time.After(20 * time.Second):
 		t.Fatal("no probe result within 20s")
-		return Probe{}
+		return Sample{}
 	}
 }
 
@@ -63,7 +63,7 @@ func TestProbe_FailsIfWrongInstanceResponds(t *testing.T) {
 	dial := (&net.Dialer{}).DialContext
 	for _, x := range []struct {
 		responder string
-		want      eligibility.Result
+		want      eligibility.ProbeResult
 	}{{"i1", eligibility.Good}, {"i2", eligibility.Failed}, {"", eligibility.Good}} {
 		responder = x.responder
 		target := Target{ID: "i1", Address: web.Listener.Addr().String(), Check: Check{Kind: HTTP}}
@@ -100,7 +100,7 @@ func TestProbe_Results(t *testing.T) {
 		name    string
 		address string
 		check   Check
-		want    eligibility.Result
+		want    eligibility.ProbeResult
 	}{
 		{"tcp accepted", at, Check{}, eligibility.Good},
 		{"tcp refused", porttest.Refusing(t).Address(), Check{}, eligibility.Refused},

@@ -26,6 +26,8 @@ const (
 	receiveTimeout = 5 * time.Second
 	// maxRedialDelay bounds the random delay before reconnecting.
 	maxRedialDelay = time.Second
+	// minInterval protects targets from an erroneously short probe interval.
+	minInterval = 100 * time.Millisecond
 )
 
 // Stream is a prober's stream to the control plane.
@@ -43,14 +45,14 @@ type RoleConfig struct {
 	Metrics *prometheus.Registry // optional
 }
 
-// Role runs a Prober and its stream to the control plane. While disconnected, it keeps probing its
-// last assignment and drops the results. Missing results do not count against the targets.
+// Role is the prober service: it gets targets from the control plane, probes them and sends back the
+// results. While disconnected, it keeps probing and drops the results.
 type Role struct {
-	cfg     RoleConfig
-	log     *slog.Logger
-	prober  *Prober
-	out     *outbox
-	metrics *metrics
+	cfg         RoleConfig
+	log         *slog.Logger
+	prober      *Prober
+	out         *outbox
+	probesTotal *prometheus.CounterVec
 
 	mu sync.Mutex
 	// epoch is the highest leader epoch seen. It need not be persisted, because probes change nothing
@@ -64,8 +66,8 @@ type Role struct {
 func NewRole(cfg RoleConfig) *Role {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := &Role{cfg: cfg, log: cfg.Logger.With("prober", cfg.Name), out: newOutbox(), targets: map[uint32]Target{}}
-	r.metrics = newMetrics(cfg.Name, cfg.Metrics, r.out)
-	r.prober = New(Config{Name: cfg.Name, Dial: cfg.Dial, Report: r.report})
+	r.probesTotal = registerMetrics(cfg.Name, cfg.Metrics, r.out)
+	r.prober = New(Config{Name: cfg.Name, Dial: cfg.Dial, Report: r.queueResult})
 	return r
 }
 
@@ -76,9 +78,9 @@ func (r *Role) Connected() bool {
 	return r.connected
 }
 
-func (r *Role) report(l Probe) {
-	r.metrics.probes.WithLabelValues(l.Result.String()).Inc()
-	r.out.add(l)
+func (r *Role) queueResult(sample Sample) {
+	r.probesTotal.WithLabelValues(sample.Result.String()).Inc()
+	r.out.add(sample)
 }
 
 // Run probes targets and reports the results until ctx is done.
@@ -93,7 +95,7 @@ func (r *Role) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if now := time.Now(); outage.Failed(now) {
+		if now := time.Now(); outage.RecordFailure(now) {
 			r.log.Warn("cannot reach the control plane; dropping probe results", "address", address, "error", err, "for", outage.Downtime(now).Round(time.Second))
 		}
 		if attempt%len(r.cfg.Servers) == len(r.cfg.Servers)-1 { // back off only after trying every replica
@@ -153,10 +155,10 @@ func (r *Role) runStream(ctx context.Context, address string, outage *logthrottl
 				return err
 			}
 			if first {
-				r.log.Info("connected to the control plane", "address", address, "disconnected_for", outage.Recovered(time.Now()).Round(time.Millisecond))
+				r.log.Info("connected to the control plane", "address", address, "disconnected_for", outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 				sending.Go(func() {
 					defer cancel()
-					r.send(ctx, s)
+					r.sendLoop(ctx, s)
 				})
 			}
 		case m.GetNow() != nil:
@@ -193,18 +195,15 @@ func (r *Role) applyAssignment(a *pb.ProbeAssignment) error {
 		}
 	}
 	all := make([]Target, 0, len(r.targets))
-	handles := make(map[string]uint32, len(r.targets)) // by instance ID
+	numericIDs := make(map[string]uint32, len(r.targets)) // by instance ID
 	for h, t := range r.targets {
 		all = append(all, t)
-		handles[t.ID] = h
+		numericIDs[t.ID] = h
 	}
-	r.out.setHandles(handles)
+	r.out.setNumericIDs(numericIDs)
 	r.prober.Assign(all)
 	return nil
 }
-
-// minInterval protects targets from an erroneously short probe interval.
-const minInterval = 100 * time.Millisecond
 
 func (r *Role) probeNow(m *pb.ProbeNow) {
 	r.mu.Lock()
@@ -221,11 +220,11 @@ func (r *Role) markDisconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.connected = false
-	r.out.setHandles(nil)
+	r.out.setNumericIDs(nil)
 }
 
-// send sends results and heartbeats. It is the stream's only sender.
-func (r *Role) send(ctx context.Context, s Stream) {
+// sendLoop sends results and heartbeats. Nothing else may send on s while it runs.
+func (r *Role) sendLoop(ctx context.Context, s Stream) {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for number := uint64(1); ; {

@@ -233,12 +233,12 @@ func TestRole_CrossChecksBeforeReportingRefusal(t *testing.T) {
 		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
 		time.Sleep(100 * time.Millisecond)
 		got := s.results()
-		if len(got) != 1+crossCheckSize || got[crossCheckSize] != "1 refused" {
+		if len(got) != 1+networkCheckSize || got[networkCheckSize] != "1 refused" {
 			t.Errorf("results = %v, want four cross-checks before the refusal", got)
 		}
 		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{2}}}}
 		time.Sleep(100 * time.Millisecond)
-		if n := len(s.results()); n != 2+crossCheckSize {
+		if n := len(s.results()); n != 2+networkCheckSize {
 			t.Errorf("second refusal repeated the cross-check: %v", s.results())
 		}
 	})
@@ -263,10 +263,10 @@ func TestProber_OffsetsDifferBetweenProbers(t *testing.T) {
 
 func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 	o := newOutbox()
-	o.add(Probe{ID: "x"}) // dropped, since there is no stream
-	o.setHandles(map[string]uint32{"x": 1})
+	o.add(Sample{ID: "x"}) // dropped, since there is no stream
+	o.setNumericIDs(map[string]uint32{"x": 1})
 	for i := range maxQueuedResults + 10 {
-		o.add(Probe{ID: "x", Duration: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", maxDetailBytes)})
+		o.add(Sample{ID: "x", Duration: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", maxDetailBytes)})
 	}
 	batch := o.nextBatch()
 	if len(batch) != maxBatchSize || batch[0].GetDurationMs() != 10 || len(batch[0].GetDetail()) != maxDetailBytes {
@@ -275,8 +275,8 @@ func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 	if o.droppedCount() != 11 {
 		t.Errorf("dropped = %v, want 11", o.droppedCount())
 	}
-	o.setHandles(nil)
-	if o.setHandles(map[string]uint32{"x": 1}); len(o.nextBatch()) != 0 || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
+	o.setNumericIDs(nil)
+	if o.setNumericIDs(map[string]uint32{"x": 1}); len(o.nextBatch()) != 0 || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
 		t.Errorf("queued results must be dropped on reconnect; dropped = %v", o.droppedCount())
 	}
 }

@@ -24,10 +24,10 @@ func (p Assignment) equal(q Assignment) bool {
 // MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
 const MaxTargets = 2000
 
-// Assign returns the probers of each target, keyed by target ID. It uses rendezvous hashing: a target
-// gets the two highest-ranked probers in its zone that have capacity. The result is deterministic,
-// and adding or removing a prober moves only that prober's targets. A zone without probers uses the
-// next zone by name.
+// Assign gives each target up to two probers, preferably in its own zone. The result is keyed by
+// target ID. capacity is the maximum number of targets per prober.
+//
+// It uses rendezvous hashing, so adding or removing a prober moves few targets.
 func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment {
 	probers, targets = slices.Clone(probers), slices.Clone(targets)
 	slices.SortFunc(probers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
@@ -39,8 +39,8 @@ func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment 
 	names := slices.Sorted(maps.Keys(zones))
 	out := make(map[string]Assignment, len(targets))
 	for _, s := range targets {
-		for _, zone := range rotateFrom(names, s.Zone) {
-			if chosen := choose(zones[zone], hash(s.ID)); len(chosen) > 0 {
+		for _, zone := range rotateFrom(names, s.Zone) { // fall back to the next zone by name
+			if chosen := pickProbers(zones[zone], hash(s.ID)); len(chosen) > 0 {
 				out[s.ID] = Assignment{chosen, zone != s.Zone}
 				break
 			}
@@ -56,18 +56,19 @@ type candidate struct {
 	capacity int    // how many more targets it can take
 }
 
-// rotateFrom rotates the sorted names to start at the first one that is not less than from.
-func rotateFrom(names []string, from string) []string {
-	at, _ := slices.BinarySearch(names, from)
+// rotateFrom rotates the sorted names so that they begin at start, or at the next greater name.
+func rotateFrom(names []string, start string) []string {
+	at, _ := slices.BinarySearch(names, start)
 	return slices.Concat(names[at:], names[:at])
 }
 
-// choose picks up to two probers for the target with the given hash, and reduces their capacity.
-func choose(all []*candidate, target uint64) (names []string) {
+// pickProbers returns the two available candidates that rank highest for a target, or fewer if they
+// are full. It reduces their capacity by one.
+func pickProbers(candidates []*candidate, targetHash uint64) (names []string) {
 	var first, second *candidate
 	var high, next uint64
-	for _, r := range all {
-		switch x := mix(r.seed ^ target); {
+	for _, r := range candidates {
+		switch x := mix(r.seed ^ targetHash); {
 		case r.capacity == 0:
 		case first == nil || x > high:
 			first, second, high, next = r, first, x, high

@@ -18,32 +18,32 @@ func BenchmarkProbers(b *testing.B) {
 		ReadyPath: func(string, string) string { return "" }, OnAssigned: func(string) {},
 	}, nil)
 	for i := range 90 {
-		t.members[fmt.Sprint("p", i)] = &proberMember{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
+		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
 	}
-	t.updateAvailable()
-	t.invalidate()
+	t.updateHasProbers()
+	t.scheduleFullPlan()
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}
 		x.Handle = uint32(i + 1)
 		t.cfg.Eval.SetInstance(x, nil)
-		t.Track(x, eligibility.Default())
+		t.Track(x, eligibility.DefaultContract())
 	}
 	b.Run("computing an assignment", func(b *testing.B) {
 		for b.Loop() {
-			t.stale = true
-			t.plan().compute()
+			t.needsFullPlan = true
+			t.newPlan().compute()
 		}
 	})
 	b.Run("putting it in force where nothing moved", func(b *testing.B) {
-		t.stale = true
-		plan := t.plan()
+		t.needsFullPlan = true
+		plan := t.newPlan()
 		plan.compute()
-		t.install(plan)
-		t.stale = true
-		plan = t.plan()
+		t.applyPlan(plan)
+		t.needsFullPlan = true
+		plan = t.newPlan()
 		plan.compute()
 		for b.Loop() {
-			t.install(plan)
+			t.applyPlan(plan)
 		}
 	})
 }

@@ -20,8 +20,7 @@ import (
 )
 
 const (
-	// UnreachableAfter is how long a prober may miss its 1s heartbeats before its targets are
-	// reassigned.
+	// UnreachableAfter is how long a prober may send nothing before its targets are reassigned.
 	UnreachableAfter = 5 * time.Second
 	// heartbeatOverdue is the longest expected gap between messages from a healthy prober.
 	heartbeatOverdue = 2500 * time.Millisecond
@@ -31,15 +30,15 @@ const (
 	ForgetAfter = time.Hour
 	// HandoverTicks is how many seconds results from a target's previous probers are still accepted.
 	HandoverTicks = 10
-	// WatchTicks is how many seconds a probe result counts as current: the longest probe interval.
-	WatchTicks = maxIntervalSeconds
+	// ResultTTLTicks is how many seconds a probe result stays valid: the longest probe interval.
+	ResultTTLTicks = 10
 )
 
 // ProberRecord is the stored identity and assignment of a prober.
 type ProberRecord struct {
 	Name   string `json:"name"`
 	Zone   string `json:"zone"`
-	Handle uint32 `json:"handle"` // identifies the prober in evidence; never reused
+	Handle uint32 `json:"handle"` // numeric ID of the prober; never reused
 	// Version is the assignment version that last changed Targets.
 	Version uint64   `json:"version"`
 	Targets []string `json:"targets"` // sorted instance IDs
@@ -63,7 +62,7 @@ type Config struct {
 	// Lock guards the Scheduler and Eval. It is held for all callbacks except Commit.
 	Lock   sync.Locker
 	Eval   *evaluate.Evaluator
-	Ingest *evidence.Ingest
+	Ingest *evidence.Collector
 	Log    *slog.Logger
 	Now    func() time.Time
 
@@ -71,47 +70,46 @@ type Config struct {
 	Commit    func(context.Context, []store.Write) error
 	ReadyPath func(service, revision string) string
 
-	OnAssigned     func(id string)                   // the probers of an instance changed
-	OnAvailability func()                            // the result of Available changed
-	OnFailure      func(handle uint32, at time.Time) // a probe failed
-	OnRefused      func()                            // a connection was refused, which is urgent
+	OnAssigned     func(id string)                   // called when an instance's probers change
+	OnAvailability func()                            // called when Scheduler.HasProbers changes
+	OnFailure      func(handle uint32, at time.Time) // called when a probe of an instance fails
+	OnRefused      func()                            // called when a probe's connection is refused
 }
 
-// Scheduler assigns instances (targets) to probers while this replica leads. Both have numeric IDs,
-// called handles. Callers must hold Config.Lock, except for Run, Close and ProberStream's methods.
+// Scheduler assigns instances to probers while this replica leads. An instance to probe is a target.
+// Callers must hold Config.Lock, except for Run, Close and ProberStream's methods.
 type Scheduler struct {
 	cfg    Config
 	closed bool
 
-	members    map[string]*proberMember // by name
-	handles    map[uint32]*proberMember // by prober handle
-	targets    map[string]*Target       // by instance ID
-	inHandover map[string]bool          // IDs of targets whose previous probers are still accepted
+	probers         map[string]*registeredProber // by name
+	probersByHandle map[uint32]*registeredProber // by numeric prober ID
+	targets         map[string]*Target           // by instance ID
+	inHandover      map[string]bool              // IDs of targets whose previous probers are still accepted
 	// pendingDeletes names the probers whose records must be deleted.
 	pendingDeletes       map[string]bool
 	version              uint64                // of the newest assignment
-	maxHandle            uint32                // highest prober handle issued
+	maxHandle            uint32                // highest numeric prober ID issued
 	unassigned           int                   // targets left without a prober
-	stale                bool                  // the whole assignment must be recomputed
+	needsFullPlan        bool                  // all targets must be reassigned
 	reassignPendingSince time.Time             // when a prober became unreachable; zero once reassigned
-	available            bool                  // at least one prober has not expired
+	hasProbers           bool                  // at least one prober has not expired
 	assignments          map[string]Assignment // current assignment by instance; used only by Run
 	wake                 chan struct{}         // wakes Run
 	allUnreachable       bool
 
-	byHandle      evidence.HandleMap[Target] // the targets, by instance handle
-	starting      map[uint32]bool            // handles of targets probed at StartupInterval
-	dirty         map[string]bool            // IDs of targets that changed since the last plan
-	activeProbers []Node                     // the probers that the current assignment uses
-	saturated     bool                       // one of them is at capacity
+	targetsByHandle evidence.HandleMap[Target] // by numeric instance ID
+	starting        map[uint32]bool            // numeric IDs of targets probed at StartupInterval
+	dirty           map[string]bool            // IDs of targets that changed since the last plan
+	activeProbers   []Node                     // the probers that the current assignment uses
+	saturated       bool                       // an active prober is at capacity
 }
 
-// proberMember is the state of a registered prober.
-type proberMember struct {
+type registeredProber struct {
 	ProberRecord
 	stored       bool          // the record is in the store
 	stream       *ProberStream // nil while disconnected
-	lastSeen     time.Time     // local clock; initially the start of the term
+	lastSeen     time.Time     // local clock; initially when this leader started
 	deadline     time.Time     // the prober is unreachable after this time
 	unreachable  bool          // its targets go to other probers
 	expired      bool          // unreachable for longer than ForgetAfter
@@ -119,9 +117,9 @@ type proberMember struct {
 	suspectSince time.Time     // zero unless most of its probes fail
 }
 
-// invalidate schedules the reassignment of all instances to probers.
-func (sc *Scheduler) invalidate() {
-	sc.stale = true
+// scheduleFullPlan makes Run recompute the probers of all instances.
+func (sc *Scheduler) scheduleFullPlan() {
+	sc.needsFullPlan = true
 	notify.Signal(sc.wake)
 }
 
@@ -131,22 +129,22 @@ func (sc *Scheduler) targetChanged(id string) {
 	notify.Signal(sc.wake)
 }
 
-// ProberName returns the name of a prober, or "" if it is unknown.
+// ProberName returns the name of the prober with the given numeric ID, or "" if it is unknown.
 func (sc *Scheduler) ProberName(handle uint32) string {
-	if m := sc.handles[handle]; m != nil {
+	if m := sc.probersByHandle[handle]; m != nil {
 		return m.Name
 	}
 	return ""
 }
 
-func (sc *Scheduler) addMember(m *proberMember) {
-	sc.members[m.Name], sc.handles[m.Handle] = m, m
+func (sc *Scheduler) addProber(m *registeredProber) {
+	sc.probers[m.Name], sc.probersByHandle[m.Handle] = m, m
 	sc.maxHandle = max(sc.maxHandle, m.Handle)
 }
 
-func (sc *Scheduler) sortedMembers() []*proberMember {
-	out := slices.Collect(maps.Values(sc.members))
-	slices.SortFunc(out, func(a, b *proberMember) int { return cmp.Compare(a.Name, b.Name) })
+func (sc *Scheduler) sortedProbers() []*registeredProber {
+	out := slices.Collect(maps.Values(sc.probers))
+	slices.SortFunc(out, func(a, b *registeredProber) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
@@ -155,7 +153,7 @@ func (sc *Scheduler) sortedMembers() []*proberMember {
 func New(cfg Config, docs []store.Document) *Scheduler {
 	now := time.Now()
 	sc := &Scheduler{
-		cfg: cfg, members: map[string]*proberMember{}, handles: map[uint32]*proberMember{},
+		cfg: cfg, probers: map[string]*registeredProber{}, probersByHandle: map[uint32]*registeredProber{},
 		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
 		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, dirty: map[string]bool{},
 	}
@@ -165,19 +163,18 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		sc.addMember(&proberMember{ProberRecord: r, stored: true, lastSeen: now, deadline: now.Add(ReconnectGrace)})
+		sc.addProber(&registeredProber{ProberRecord: r, stored: true, lastSeen: now, deadline: now.Add(ReconnectGrace)})
 		sc.version = max(sc.version, r.Version)
 	}
-	sc.updateAvailable()
+	sc.updateHasProbers()
 	return sc
 }
 
-// CheckProbers marks the probers that are unreachable or whose probes mostly fail. It is called once
-// per second.
+// CheckProbers flags probers that are unreachable or whose probes mostly fail. Call it every tick.
 func (sc *Scheduler) CheckProbers() {
 	now := time.Now()
 	reachable, anyOverdue := 0, false
-	for _, m := range sc.sortedMembers() {
+	for _, m := range sc.sortedProbers() {
 		switch timedOut := now.After(m.deadline); {
 		case timedOut && !m.unreachable:
 			m.unreachable = true
@@ -187,10 +184,10 @@ func (sc *Scheduler) CheckProbers() {
 			sc.cfg.Log.Warn("alert: prober is unreachable; reassigning its targets", "prober", m.Name, "zone", m.Zone, "for", now.Sub(m.lastSeen).Round(time.Second))
 		case !timedOut && m.unreachable:
 			m.unreachable = false
-			sc.invalidate()
+			sc.scheduleFullPlan()
 			sc.cfg.Log.Info("prober is reachable again", "prober", m.Name, "zone", m.Zone)
 		case timedOut && !m.expired && now.Sub(m.lastSeen) > ForgetAfter:
-			sc.forget(m)
+			sc.expireProber(m)
 		}
 		if !m.unreachable {
 			reachable++
@@ -200,42 +197,41 @@ func (sc *Scheduler) CheckProbers() {
 	// Delay reassignment while other probers are overdue, since they may be about to fail too.
 	if !sc.reassignPendingSince.IsZero() && (!anyOverdue || now.Sub(sc.reassignPendingSince) > UnreachableAfter) {
 		sc.reassignPendingSince = time.Time{}
-		sc.invalidate()
+		sc.scheduleFullPlan()
 	}
 	sc.updateAllUnreachable(reachable)
 	sc.updateSuspects()
 }
 
-// forget removes a prober that has been unreachable for too long. The record with the highest numeric
-// ID (handle) stays in the store, so that IDs are not reused.
-func (sc *Scheduler) forget(m *proberMember) {
+// expireProber removes a prober that has been unreachable for longer than ForgetAfter.
+func (sc *Scheduler) expireProber(m *registeredProber) {
 	m.expired = true
 	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)
-	if m.Handle != sc.maxHandle {
-		delete(sc.members, m.Name)
-		delete(sc.handles, m.Handle)
+	if m.Handle != sc.maxHandle { // keep the highest ID stored, so that IDs are not reused
+		delete(sc.probers, m.Name)
+		delete(sc.probersByHandle, m.Handle)
 		sc.pendingDeletes[m.Name] = true
-		sc.invalidate()
+		sc.scheduleFullPlan()
 	}
-	if sc.updateAvailable(); !sc.available {
+	if sc.updateHasProbers(); !sc.hasProbers {
 		sc.cfg.OnAvailability()
 	}
 }
 
-// updateAvailable records whether any prober is registered and has not expired.
-func (sc *Scheduler) updateAvailable() {
-	sc.available = false
-	for _, m := range sc.members {
-		sc.available = sc.available || !m.expired
+// updateHasProbers records whether any prober is registered and has not expired.
+func (sc *Scheduler) updateHasProbers() {
+	sc.hasProbers = false
+	for _, m := range sc.probers {
+		sc.hasProbers = sc.hasProbers || !m.expired
 	}
 }
 
 // updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
-func (sc *Scheduler) updateAllUnreachable(reachable int) {
-	switch none := reachable == 0 && sc.available; {
+func (sc *Scheduler) updateAllUnreachable(numReachable int) {
+	switch none := numReachable == 0 && sc.hasProbers; {
 	case none && !sc.allUnreachable:
 		sc.allUnreachable = true
-		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers", slices.Sorted(maps.Keys(sc.members)), "instances", len(sc.targets))
+		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers", slices.Sorted(maps.Keys(sc.probers)), "instances", len(sc.targets))
 	case !none && sc.allUnreachable:
 		sc.allUnreachable = false
 		sc.cfg.Log.Info("a prober is reachable again; probing has resumed")
@@ -245,11 +241,11 @@ func (sc *Scheduler) updateAllUnreachable(reachable int) {
 // updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
 func (sc *Scheduler) updateSuspects() {
 	suspects := sc.cfg.Ingest.SuspectProbers()
-	for _, m := range sc.sortedMembers() {
+	for _, m := range sc.sortedProbers() {
 		switch suspect := slices.Contains(suspects, m.Handle); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
-			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.suspectReason(m))
+			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
 		case !suspect && !m.suspectSince.IsZero():
 			sc.cfg.Log.Info("prober is no longer suspect", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspectSince).Round(time.Second))
 			m.suspectSince = time.Time{}
@@ -257,27 +253,27 @@ func (sc *Scheduler) updateSuspects() {
 	}
 }
 
-func (sc *Scheduler) suspectReason(m *proberMember) string {
+func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
 	failed, total := sc.cfg.Ingest.ProberCounts(m.Handle)
 	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
 }
 
 // ProberState describes a prober for operators.
 type ProberState struct {
-	Name, Zone    string
-	Connected     bool
-	SinceLastSeen time.Duration
-	Unreachable   bool // its targets go to other probers
-	Targets       int
-	CrossZone     int       // number of targets in other zones
-	Assignment    uint64    // assignment version
-	LastProbe     time.Time // zero if no result has arrived
-	SuspectSince  time.Time // zero unless most of its probes fail
-	SuspectReason string
+	Name, Zone        string
+	Connected         bool
+	SinceLastSeen     time.Duration
+	Unreachable       bool // its targets go to other probers
+	Targets           int
+	CrossZone         int       // number of targets in other zones
+	AssignmentVersion uint64    // version that last changed its targets
+	LastProbe         time.Time // zero if no result has arrived
+	SuspectSince      time.Time // zero unless most of its probes fail
+	SuspectReason     string
 }
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
-func (sc *Scheduler) Probers() (all []ProberState, unassigned int) {
+func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 	targets, crossZone := map[uint32]int{}, map[uint32]int{} // by prober handle
 	for _, x := range sc.targets {
 		for _, h := range x.Probers {
@@ -287,21 +283,21 @@ func (sc *Scheduler) Probers() (all []ProberState, unassigned int) {
 			}
 		}
 	}
-	for _, m := range sc.sortedMembers() {
+	for _, m := range sc.sortedProbers() {
 		s := ProberState{
 			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
-			Targets: targets[m.Handle], CrossZone: crossZone[m.Handle], Assignment: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
+			Targets: targets[m.Handle], CrossZone: crossZone[m.Handle], AssignmentVersion: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
 		}
 		if !m.suspectSince.IsZero() {
-			s.SuspectReason = sc.suspectReason(m)
+			s.SuspectReason = sc.describeProbeFailures(m)
 		}
-		all = append(all, s)
+		probers = append(probers, s)
 	}
-	return all, sc.unassigned
+	return probers, sc.unassigned
 }
 
-// Available reports whether any prober is known, even if it is currently unreachable.
-func (sc *Scheduler) Available() bool { return sc.available }
+// HasProbers reports whether any prober is registered, even if it is currently unreachable.
+func (sc *Scheduler) HasProbers() bool { return sc.hasProbers }
 
 // AllUnreachable reports whether there are probers and none of them is reachable.
 func (sc *Scheduler) AllUnreachable() bool { return sc.allUnreachable }

@@ -14,27 +14,27 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ProberStream is the leader's side of a prober's stream. It closes when the term ends or the prober
-// opens another stream.
+// ProberStream is the leader's side of a connection to a prober. It closes when leadership ends or
+// the prober reconnects.
 type ProberStream struct {
-	sc   *Scheduler
-	m    *proberMember
-	wake chan struct{}
-	done chan struct{}
+	sc     *Scheduler
+	prober *registeredProber
+	wake   chan struct{}
+	done   chan struct{}
 
 	// The fields below are guarded by Config.Lock.
-	closed   bool
-	sentFull bool                   // the initial assignment was sent
-	sent     map[uint32]ProbeTarget // by instance handle
-	probeNow []uint32               // handles to probe immediately
-	last     uint64                 // number of the last batch
+	closed       bool
+	sentFull     bool                   // the initial assignment was sent
+	sent         map[uint32]ProbeTarget // by numeric instance ID
+	probeNow     []uint32               // numeric IDs of instances to probe immediately
+	lastSequence uint64                 // of the last batch of results
 
-	pending map[uint32]bool // handles of targets that may differ from sent
+	pending map[uint32]bool // numeric IDs of instances that may need an update
 }
 
-// ProbeTarget is a target as sent to a prober.
+// ProbeTarget tells a prober how to probe one instance.
 type ProbeTarget struct {
-	Handle     uint32
+	Handle     uint32 // numeric instance ID
 	ID         string
 	Address    string
 	Check      eligibility.ProbeCheck
@@ -44,20 +44,20 @@ type ProbeTarget struct {
 
 // ProberUpdate holds the changes to send to a prober.
 type ProberUpdate struct {
-	// Assignment is true if the prober's targets must be sent; otherwise only ProbeNow matters. Full is
-	// true if Targets lists all of them rather than the changes.
-	Assignment, Full bool
-	Epoch            view.Epoch
-	Version          uint64
-	Targets          []ProbeTarget
-	Dropped          []uint32
-	ProbeNow         []uint32 // numeric IDs of instances to probe immediately
+	// TargetsChanged is false if only ProbeNow needs to be sent. Full is true if Targets is the
+	// complete list, and false if it holds only new and modified targets.
+	TargetsChanged, Full bool
+	Epoch                view.Epoch
+	AssignmentVersion    uint64
+	Targets              []ProbeTarget
+	RemovedTargets       []uint32 // numeric IDs of instances to stop probing
+	ProbeNow             []uint32 // numeric IDs of instances to probe immediately
 }
 
 // ProbeResult is one result reported by a prober.
 type ProbeResult struct {
 	Instance uint32 // numeric ID
-	Result   eligibility.Result
+	Result   eligibility.ProbeResult
 	Age      time.Duration
 	Bytes    int    // approximate network usage
 	Detail   string // for display
@@ -69,12 +69,12 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 		return nil
 	}
 	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
-	first := !sc.available
+	first := !sc.hasProbers
 	delete(sc.pendingDeletes, name)
-	m := sc.members[name]
+	m := sc.probers[name]
 	if m == nil {
-		m = &proberMember{ProberRecord: ProberRecord{Name: name}}
-		sc.members[name] = m
+		m = &registeredProber{ProberRecord: ProberRecord{Name: name}}
+		sc.probers[name] = m
 		sc.cfg.Log.Info("prober joined", "prober", name, "zone", zone)
 	}
 	if m.stream != nil {
@@ -83,7 +83,7 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	if m.Zone != zone {
 		m.Zone, m.stored = zone, false
 	}
-	s.m, m.stream = m, s
+	s.prober, m.stream = m, s
 	s.pending = map[uint32]bool{}
 	for _, id := range m.Targets {
 		if x := sc.targets[id]; x != nil {
@@ -93,9 +93,9 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	s.markSeen()
 	if m.Handle == 0 || !m.stored || m.unreachable {
 		m.unreachable, m.expired = false, false
-		sc.invalidate()
+		sc.scheduleFullPlan()
 	}
-	if sc.updateAvailable(); first {
+	if sc.updateHasProbers(); first {
 		sc.cfg.OnAvailability()
 	}
 	s.wakeUp()
@@ -107,7 +107,7 @@ func (sc *Scheduler) Close() {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
 	sc.closed = true
-	for _, m := range sc.members {
+	for _, m := range sc.probers {
 		if m.stream != nil {
 			m.stream.closeLocked()
 		}
@@ -119,8 +119,8 @@ func (s *ProberStream) closeLocked() {
 		return
 	}
 	s.closed = true
-	if s.m.stream == s {
-		s.m.stream = nil
+	if s.prober.stream == s {
+		s.prober.stream = nil
 	}
 	close(s.done)
 }
@@ -150,8 +150,8 @@ func (s *ProberStream) Heartbeat() {
 }
 
 func (s *ProberStream) markSeen() {
-	s.m.lastSeen = time.Now()
-	s.m.deadline = s.m.lastSeen.Add(UnreachableAfter)
+	s.prober.lastSeen = time.Now()
+	s.prober.deadline = s.prober.lastSeen.Add(UnreachableAfter)
 }
 
 // NextUpdate returns the changes since the previous call.
@@ -162,11 +162,11 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 		return n
 	}
 	for _, handle := range slices.Sorted(maps.Keys(s.pending)) {
-		x := s.sc.byHandle.Get(handle)
-		if x == nil || !x.assignedTo(s.m.Handle) {
+		x := s.sc.targetsByHandle.Get(handle)
+		if x == nil || !x.assignedTo(s.prober.Handle) {
 			if _, sent := s.sent[handle]; sent {
 				delete(s.sent, handle)
-				n.Dropped = append(n.Dropped, handle)
+				n.RemovedTargets = append(n.RemovedTargets, handle)
 			}
 			continue
 		}
@@ -178,8 +178,8 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	}
 	s.pending = map[uint32]bool{}
 	n.Full, s.sentFull = !s.sentFull, true
-	n.Assignment = n.Full || len(n.Targets) > 0 || len(n.Dropped) > 0
-	n.Epoch, n.Version = s.sc.cfg.Epoch(), s.m.Version
+	n.TargetsChanged = n.Full || len(n.Targets) > 0 || len(n.RemovedTargets) > 0
+	n.Epoch, n.AssignmentVersion = s.sc.cfg.Epoch(), s.prober.Version
 	n.ProbeNow, s.probeNow = s.probeNow, nil
 	return n
 }
@@ -193,41 +193,41 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 		return false
 	}
 	s.markSeen()
-	if sequence <= s.last {
-		sc.cfg.Ingest.Discard(outcome.Repeated, len(results))
+	if sequence <= s.lastSequence {
+		sc.cfg.Ingest.CountDiscarded(outcome.Repeated, len(results))
 		return true
 	}
-	s.last = sequence
+	s.lastSequence = sequence
 	bytes := uint64(0)
 	batch := make([]evidence.ProbeResult, len(results))
 	for i, r := range results {
 		batch[i] = evidence.ProbeResult{Instance: r.Instance, Result: r.Result, Age: r.Age}
 		bytes += uint64(max(r.Bytes, 0))
 	}
-	sc.cfg.Ingest.RecordBytes(WireClass, bytes)
-	if s.m.Handle == 0 { // the prober has never had an assignment
-		sc.cfg.Ingest.Discard(evidence.NotAssigned, len(results))
+	sc.cfg.Ingest.AddReceivedBytes(BytesMetricLabel, bytes)
+	if s.prober.Handle == 0 { // the prober has never had an assignment
+		sc.cfg.Ingest.CountDiscarded(evidence.NotAssigned, len(results))
 		return true
 	}
-	sc.cfg.Ingest.AddProbes(s.m.Handle, batch)
+	sc.cfg.Ingest.AddProbes(s.prober.Handle, batch)
 	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Refused }) {
 		sc.cfg.OnRefused()
 	}
-	s.m.lastProbe = sc.cfg.Now()
+	s.prober.lastProbe = sc.cfg.Now()
 	for _, r := range results {
-		if x := sc.byHandle.Get(r.Instance); x != nil && !x.routine(r) && x.assignedTo(s.m.Handle) {
+		if x := sc.targetsByHandle.Get(r.Instance); x != nil && !x.isRoutineSuccess(r) && x.assignedTo(s.prober.Handle) {
 			if r.Result != eligibility.Good {
 				sc.cfg.OnFailure(r.Instance, time.Now().Add(-max(r.Age, 0)))
 			}
-			sc.recordResult(x, s.m, r)
+			sc.recordResult(x, s.prober, r)
 		}
 	}
 	return true
 }
 
-// routine reports whether r is a plain success for a target with no saved results. Such a result need
-// not be saved for display.
-func (x *Target) routine(r ProbeResult) bool {
+// isRoutineSuccess reports whether r is not worth saving for display: it is a success without
+// details, and there is no saved result to replace.
+func (x *Target) isRoutineSuccess(r ProbeResult) bool {
 	return r.Result == eligibility.Good && r.Detail == "" && len(x.Results) == 0
 }
 
@@ -236,22 +236,22 @@ const maxDetailBytes = 200
 
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
-func (sc *Scheduler) recordResult(x *Target, m *proberMember, r ProbeResult) {
+func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r ProbeResult) {
 	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.Handle })
 	if i < 0 {
 		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.Handle})
 		i = len(x.Results) - 1
 	}
 	x.Results[i].Result, x.Results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
-	wasRefused := slices.Contains(x.refused, m.Handle)
+	wasRefused := slices.Contains(x.refusedProbers, m.Handle)
 	switch refused := r.Result == eligibility.Refused; {
 	case wasRefused && !refused:
-		x.refused = slices.DeleteFunc(x.refused, func(h uint32) bool { return h == m.Handle })
+		x.refusedProbers = slices.DeleteFunc(x.refusedProbers, func(h uint32) bool { return h == m.Handle })
 	case refused && !wasRefused:
-		x.refused = append(x.refused, m.Handle)
+		x.refusedProbers = append(x.refusedProbers, m.Handle)
 		for _, h := range x.Probers {
-			other := sc.handles[h]
-			if h != m.Handle && !slices.Contains(x.refused, h) && other != nil && other.stream != nil {
+			other := sc.probersByHandle[h]
+			if h != m.Handle && !slices.Contains(x.refusedProbers, h) && other != nil && other.stream != nil {
 				other.stream.probeNow = append(other.stream.probeNow, x.handle)
 				other.stream.wakeUp()
 			}
@@ -272,7 +272,7 @@ func (sc *Scheduler) Describe(id string) string {
 	}
 	var probers []string
 	for _, h := range x.Probers {
-		if m := sc.handles[h]; m != nil {
+		if m := sc.probersByHandle[h]; m != nil {
 			probers = append(probers, m.Name+sc.describeProber(x, m))
 		}
 	}
@@ -282,7 +282,7 @@ func (sc *Scheduler) Describe(id string) string {
 }
 
 // describeProber returns parenthesized notes on one of a target's probers, or "".
-func (sc *Scheduler) describeProber(x *Target, m *proberMember) string {
+func (sc *Scheduler) describeProber(x *Target, m *registeredProber) string {
 	var notes []string
 	switch {
 	case x.crossZone:
@@ -307,5 +307,5 @@ func (sc *Scheduler) describeProber(x *Target, m *proberMember) string {
 	return " (" + strings.Join(notes, ", ") + ")"
 }
 
-// WireClass is the metric label for the network bytes that probes use.
-const WireClass = "probes"
+// BytesMetricLabel is the metric label for the network bytes that probes use.
+const BytesMetricLabel = "probes"

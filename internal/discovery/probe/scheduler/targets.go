@@ -13,37 +13,35 @@ const (
 	// StartupInterval is the probe interval of a starting instance, for at most startupTicks seconds.
 	StartupInterval = 500 * time.Millisecond
 	startupTicks    = 60
-	// RelaxedSeconds caps the longer probe interval used for instances whose traffic already shows
-	// their health, so that a closed port is still detected within 10s.
-	RelaxedSeconds = 8
-	// maxIntervalSeconds is the longest probe interval that a contract may set.
-	maxIntervalSeconds = 10
+	// MaxRelaxedSeconds caps the doubled probe interval of instances with plenty of traffic. It ensures
+	// that a closed port is still detected within 10s.
+	MaxRelaxedSeconds = 8
 )
 
-// Target is the probe state of an instance. Handles are numeric IDs, and ticks are seconds.
+// Target is the probe state of an instance.
 type Target struct {
-	id, zone string
-	handle   uint32
-	address  string
-	Check    eligibility.ProbeCheck
-	Interval time.Duration
-	declared int   // the contract's interval in seconds
-	since    int64 // tick at which probing started
+	id, zone     string
+	handle       uint32
+	address      string
+	Check        eligibility.ProbeCheck
+	Interval     time.Duration
+	baseInterval int   // in seconds, from the health contract
+	startTick    int64 // when probing started
 
-	Probers     []uint32 // handles of the assigned probers
-	Previous    []uint32 // handles from the previous assignment
-	handoverEnd int64    // tick from which Previous is no longer accepted
-	crossZone   bool
-	stopped     bool // no longer probed
+	Probers         []uint32 // numeric IDs of the assigned probers
+	PreviousProbers []uint32 // replaced probers whose results still count
+	handoverEnd     int64    // tick at which PreviousProbers is cleared
+	crossZone       bool
+	stopped         bool // no longer probed
 
-	refused []uint32     // handles of probers whose last connection was refused
-	Results []LastResult // one per prober
+	refusedProbers []uint32     // probers whose last connection was refused
+	Results        []LastResult // one per prober
 }
 
 // LastResult is a prober's latest result for a target, for display.
 type LastResult struct {
 	Prober uint32
-	Result eligibility.Result
+	Result eligibility.ProbeResult
 	Detail string
 }
 
@@ -72,22 +70,22 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 		return
 	}
 	now := sc.cfg.Eval.Now()
-	next := &Target{id: x.ID, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, since: now}
+	next := &Target{id: x.ID, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, startTick: now}
 	if old != nil {
-		next.Probers, next.Previous, next.handoverEnd, next.crossZone, next.since = old.Probers, old.Previous, old.handoverEnd, old.crossZone, old.since
+		next.Probers, next.PreviousProbers, next.handoverEnd, next.crossZone, next.startTick = old.Probers, old.PreviousProbers, old.handoverEnd, old.crossZone, old.startTick
 	} else {
 		next.Probers, next.crossZone = sc.storedProbers(x.ID, x.Zone)
 	}
 	sc.targets[x.ID] = next
-	sc.byHandle.Set(x.Handle, next)
+	sc.targetsByHandle.Set(x.Handle, next)
 	sc.setInterval(next, c.ProbeInterval, now)
 	sc.targetChanged(x.ID)
 }
 
-// storedProbers returns the numeric IDs of an instance's probers in the stored assignment, from which
-// a new leader resumes. crossZone is true if any of them is outside the given zone.
+// storedProbers returns the numeric IDs of the probers whose stored records list the instance.
+// crossZone is true if any of those probers is outside zone.
 func (sc *Scheduler) storedProbers(instance, zone string) (handles []uint32, crossZone bool) {
-	for _, m := range sc.members {
+	for _, m := range sc.probers {
 		if _, found := slices.BinarySearch(m.Targets, instance); found {
 			handles = append(handles, m.Handle)
 			crossZone = crossZone || m.Zone != zone
@@ -97,8 +95,8 @@ func (sc *Scheduler) storedProbers(instance, zone string) (handles []uint32, cro
 	return handles, crossZone
 }
 
-// checkFor returns the contract's check, or else an HTTP check of the readiness path, or else a TCP
-// check.
+// checkFor returns how to probe an instance. In order of preference, it uses the health contract's
+// check, an HTTP request to the readiness path, or a TCP connection.
 func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) eligibility.ProbeCheck {
 	if c.Check != nil {
 		return *c.Check
@@ -115,7 +113,7 @@ func (sc *Scheduler) Remove(id string) {
 		delete(sc.targets, id)
 		delete(sc.inHandover, id)
 		delete(sc.starting, x.handle)
-		sc.byHandle.Set(x.handle, nil)
+		sc.targetsByHandle.Set(x.handle, nil)
 		sc.notifyProbers(x)
 		sc.targetChanged(id)
 	}
@@ -127,54 +125,54 @@ func (sc *Scheduler) reassign(x *Target, probers []uint32) {
 		return
 	}
 	sc.notifyProbers(x) // the previous probers
-	x.Previous, x.handoverEnd, x.Probers = x.Probers, sc.cfg.Eval.Now()+HandoverTicks, probers
+	x.PreviousProbers, x.handoverEnd, x.Probers = x.Probers, sc.cfg.Eval.Now()+HandoverTicks, probers
 	sc.notifyProbers(x)
-	x.refused = nil
+	x.refusedProbers = nil
 	sc.inHandover[x.id] = true
 	sc.cfg.OnAssigned(x.id)
 }
 
-// expireHandovers stops accepting results from instances' former probers once their grace ends.
-func (sc *Scheduler) expireHandovers(now int64) {
+// expireHandovers stops accepting results from probers that were replaced HandoverTicks ago.
+func (sc *Scheduler) expireHandovers(tick int64) {
 	for id := range sc.inHandover {
-		if x := sc.targets[id]; now >= x.handoverEnd {
-			x.Previous = nil
+		if x := sc.targets[id]; tick >= x.handoverEnd {
+			x.PreviousProbers = nil
 			delete(sc.inHandover, id)
 			sc.cfg.OnAssigned(x.id)
 		}
 	}
 }
 
-// Tick runs once per second. It stops accepting results from probers replaced a while ago, and
-// updates the probe intervals of instances that are starting or have new evidence in tick.
+// Tick adjusts probe intervals to the latest evidence, and ends the grace period of replaced probers
+// when it is due. It is called once per second.
 func (sc *Scheduler) Tick(tick evidence.Tick) {
 	sc.expireHandovers(tick.Number)
 	update := func(handle uint32) {
-		if x := sc.byHandle.Get(handle); x != nil && !x.stopped {
-			sc.setInterval(x, x.declared, tick.Number)
+		if x := sc.targetsByHandle.Get(handle); x != nil && !x.stopped {
+			sc.setInterval(x, x.baseInterval, tick.Number)
 		}
 	}
 	for handle := range sc.starting {
 		update(handle)
 	}
-	for i := range tick.Rows {
-		update(tick.Rows[i].Instance)
+	for i := range tick.Instances {
+		update(tick.Instances[i].Instance)
 	}
 }
 
-// setInterval sets how often an instance is probed: normally every interval seconds, more often while
-// it starts, and less often while it has enough traffic to show its health.
-func (sc *Scheduler) setInterval(x *Target, interval int, now int64) {
+// setInterval derives an instance's probe interval from baseSeconds. The interval is shorter while
+// the instance starts, and longer while it has enough traffic to show its health.
+func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
 	starting, enough := sc.cfg.Eval.ProbeHints(x.handle)
 	old := x.Interval
-	x.declared = interval
+	x.baseInterval = baseSeconds
 	switch {
-	case starting && now-x.since < startupTicks:
+	case starting && tick-x.startTick < startupTicks:
 		x.Interval = StartupInterval
 	case enough:
-		x.Interval = time.Duration(max(interval, min(2*interval, RelaxedSeconds))) * time.Second
+		x.Interval = time.Duration(max(baseSeconds, min(2*baseSeconds, MaxRelaxedSeconds))) * time.Second
 	default:
-		x.Interval = time.Duration(interval) * time.Second
+		x.Interval = time.Duration(baseSeconds) * time.Second
 	}
 	if x.Interval == old {
 		return
@@ -190,7 +188,7 @@ func (sc *Scheduler) setInterval(x *Target, interval int, now int64) {
 // notifyProbers queues an update about a target on the streams of its probers.
 func (sc *Scheduler) notifyProbers(x *Target) {
 	for _, h := range x.Probers {
-		if m := sc.handles[h]; m != nil && m.stream != nil {
+		if m := sc.probersByHandle[h]; m != nil && m.stream != nil {
 			m.stream.pending[x.handle] = true
 			m.stream.wakeUp()
 		}
@@ -205,8 +203,8 @@ func (sc *Scheduler) Target(id string) Target {
 	return Target{}
 }
 
-// Probed returns the number of instances that have a prober.
-func (sc *Scheduler) Probed() (n int) {
+// NumProbed returns the number of instances that have a prober.
+func (sc *Scheduler) NumProbed() (n int) {
 	for _, x := range sc.targets {
 		if !x.stopped && len(x.Probers) > 0 {
 			n++

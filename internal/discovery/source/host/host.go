@@ -1,4 +1,4 @@
-// Package host tells discovery which instances run on Fairlead hosts, with one list per host.
+// Package host reports to discovery which instances run on Fairlead hosts, with one list per host.
 package host
 
 import (
@@ -19,23 +19,24 @@ const maxHeartbeatAge = 3 * time.Second
 // Lister lists hosts and the instances they report.
 type Lister interface {
 	// States returns every host seen since the leader started. The result must not be modified
-	// afterwards. Returning the same Instances slice for an unchanged host saves comparing it.
+	// afterwards. For speed, an unchanged host should keep the same Instances slice.
 	States() []fleet.HostState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
 }
 
-// Source tells discovery which instances the hosts report.
+// Source passes the instances that hosts report on to discovery.
 type Source struct{ Hosts Lister }
 
 func (Source) Name() registry.Source { return registry.Host }
 
 func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
 
+// Run reports each host's instances to the sink until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
-	r := &reader{hosts: s.Hosts, sink: sink, reports: map[string]*report{}}
+	r := &forwarder{hosts: s.Hosts, sink: sink, reports: map[string]*cachedReport{}}
 	changed := s.Hosts.Changed()
-	sink.Start(r.refresh)
+	sink.Start(func(bool) { r.refresh() })
 	for {
 		select {
 		case <-ctx.Done():
@@ -47,18 +48,18 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 	}
 }
 
-// reader passes hosts' instance lists to the sink. It caches them, so unchanged hosts cost little.
-type reader struct {
+// forwarder passes hosts' instance lists to the sink. It caches them, so unchanged hosts cost little.
+type forwarder struct {
 	hosts Lister
 	sink  source.Sink
 
 	mu       sync.Mutex
-	reports  map[string]*report // by host name
-	listings []source.Listing   // reused buffer
+	reports  map[string]*cachedReport // by host name
+	listings []source.Listing         // reused buffer
 }
 
-// report caches one host's instances, as reported and as converted for the sink.
-type report struct {
+// cachedReport caches one host's instances, as reported and as converted for the sink.
+type cachedReport struct {
 	zone      string
 	raw       []fleet.Instance
 	converted []source.Instance
@@ -66,7 +67,7 @@ type report struct {
 }
 
 // refresh sends every host's current instances to the sink, and drops hosts that are gone.
-func (r *reader) refresh(bool) {
+func (r *forwarder) refresh() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	states := r.hosts.States()
@@ -75,7 +76,7 @@ func (r *reader) refresh(bool) {
 		h := &states[i]
 		c := r.reports[h.Name]
 		if c == nil || c.zone != h.Zone || !sameInstances(c.raw, h.Instances) {
-			c = &report{zone: h.Zone, converted: convert(h)}
+			c = &cachedReport{zone: h.Zone, converted: instancesOnHost(h)}
 			r.reports[h.Name] = c
 		}
 		c.raw, c.present = h.Instances, true
@@ -83,10 +84,10 @@ func (r *reader) refresh(bool) {
 			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
 			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
 			ReadinessCurrent: h.Connected && h.SinceLastSeen <= maxHeartbeatAge,
-			Explains:         func(x registry.Instance) bool { return omissionExpected(h, x) },
+			ExitExpected:     func(x registry.Instance) bool { return exitExpected(h, x) },
 		})
 	}
-	r.sink.List(r.listings...)
+	r.sink.SetListings(r.listings...)
 	for name, c := range r.reports {
 		if !c.present {
 			delete(r.reports, name)
@@ -100,7 +101,7 @@ func sameInstances(a, b []fleet.Instance) bool {
 	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
 }
 
-func convert(h *fleet.HostState) []source.Instance {
+func instancesOnHost(h *fleet.HostState) []source.Instance {
 	out := make([]source.Instance, len(h.Instances))
 	for k, i := range h.Instances {
 		out[k] = source.Instance{
@@ -118,12 +119,12 @@ func convert(h *fleet.HostState) []source.Instance {
 	return out
 }
 
-// omissionExpected reports whether there is a known reason why host h no longer lists instance x: it
-// reported the exit, shut down with nothing running, or runs another process in x's place.
-func omissionExpected(h *fleet.HostState, x registry.Instance) bool {
-	_, ended := slices.BinarySearch(h.RecentlyExited, x.ID)
+// exitExpected reports whether there is a known reason why the host no longer lists inst: the process
+// exited, the host shut down, or another process has taken its slot.
+func exitExpected(h *fleet.HostState, inst registry.Instance) bool {
+	_, ended := slices.BinarySearch(h.RecentlyExited, inst.ID)
 	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {
-		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service &&
+		return inst.Slot != "" && i.Slot == inst.Slot && i.Service == inst.Service &&
 			i.State != fleet.InstanceExited
 	})
 }

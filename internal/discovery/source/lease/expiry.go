@@ -19,18 +19,18 @@ const (
 	refusalsToRemove  = 2  // consecutive
 )
 
-// expireLeases expires leases that were not renewed, and removes them after the grace period. It acts
-// only on the once-per-second call, for which tick is true.
-func (s *Source) expireLeases(tick bool) {
-	if !tick {
+// expireLeases advances the lease clock by one tick and expires leases that were not renewed. It
+// removes them after a grace period. It does nothing unless isTick is true.
+func (s *Source) expireLeases(isTick bool) {
+	if !isTick {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.now++
+	s.tick++
 	balance := map[string]int{} // expired minus current leases, by service
 	for _, l := range s.leases {
-		if s.now-l.renewed > TTLTicks {
+		if s.tick-l.renewedTick > TTLTicks {
 			balance[l.Service]++
 		} else {
 			balance[l.Service]--
@@ -41,22 +41,21 @@ func (s *Source) expireLeases(tick bool) {
 		if balance[l.Service] > 0 {
 			grace = massGraceTicks
 		}
-		switch age := s.now - l.renewed; {
+		switch age := s.tick - l.renewedTick; {
 		case l.pending:
 		case l.Terminating && age > drainTicks, age > TTLTicks+grace:
 			l.Gone = true
-			s.update(l)
+			s.reportToSink(l)
 		case age > TTLTicks && !l.Expired:
 			l.Expired = true
-			s.update(l)
+			s.reportToSink(l)
 			s.cfg.Logger.Info("lease expired", "service", l.Service, "instance", l.ID, "address", l.Address)
 		}
 	}
 }
 
-// checkPorts periodically removes instances whose lease has expired and whose port refuses
-// connections, until ctx ends. Expiry alone may mean that only the path to the control plane is
-// broken, so expired instances can stay in rotation if too few others are healthy.
+// checkPorts periodically dials instances with expired leases, until ctx ends. It removes those that
+// refuse connections. Expiry alone may only mean that an instance cannot reach the control plane.
 func (s *Source) checkPorts(ctx context.Context) {
 	limit := make(chan struct{}, maxPortChecks)
 	for s.cfg.CheckPort != nil && ctx.Err() == nil {
@@ -81,18 +80,18 @@ func (s *Source) checkPorts(ctx context.Context) {
 	}
 }
 
-// recordPortCheck records an attempt to connect to an instance whose lease expired, and removes the
-// instance after repeated refusals. Any success, including a prober's or client's, outweighs
-// refusals, because a firewall can reject both the renewals and this check.
-func (s *Source) recordPortCheck(l *lease, result error) {
+// recordPortCheck records the result of dialing an instance whose lease expired. It removes the
+// instance after repeated refusals.
+func (s *Source) recordPortCheck(l *lease, dialErr error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !l.Expired || l.Gone {
 		return
 	}
 	reached, refused := s.sink.PortEvidence(l.ID)
-	refused = refused || errors.Is(result, syscall.ECONNREFUSED)
-	if reached || result == nil || !refused {
+	refused = refused || errors.Is(dialErr, syscall.ECONNREFUSED)
+	// Any success outweighs refusals, because a firewall can reject both renewals and this check.
+	if reached || dialErr == nil || !refused {
 		l.refusals = 0
 		return
 	}
@@ -100,8 +99,8 @@ func (s *Source) recordPortCheck(l *lease, result error) {
 		return
 	}
 	l.Gone = true
-	s.update(l)
-	s.removed.Inc()
+	s.reportToSink(l)
+	s.removedTotal.Inc()
 	s.cfg.Logger.Info("removed an instance: its lease expired and its port refuses connections",
 		"service", l.Service, "instance", l.ID, "address", l.Address)
 }

@@ -54,47 +54,50 @@ type Config struct {
 	Metrics   *prometheus.Registry
 }
 
-// Source holds the leases. It accepts requests while Run is active, and is safe for concurrent use.
+// Source tracks instances that register themselves and renew a lease. It accepts requests while Run
+// is active, and is safe for concurrent use.
 type Source struct {
-	cfg     Config
-	removed prometheus.Counter
+	cfg          Config
+	removedTotal prometheus.Counter // expired leases removed because their port was closed
 
 	mu     sync.Mutex
 	sink   source.Sink       // nil unless this replica leads
-	now    int64             // tick
+	tick   int64             // advances once per second
 	leases map[string]*lease // by instance ID
 }
 
 type lease struct {
 	registry.Instance
-	renewed  int64 // tick of the last renewal
-	pending  bool  // not on disk yet
-	refusals int   // consecutive refused port checks since it expired
+	renewedTick int64 // when the lease was last renewed
+	pending     bool  // not on disk yet
+	refusals    int   // consecutive refused port checks since it expired
 }
 
 // New returns a Source that rejects registrations until Run is called.
 func New(cfg Config) *Source {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	s := &Source{cfg: cfg, removed: prometheus.NewCounter(prometheus.CounterOpts{
+	s := &Source{cfg: cfg, removedTotal: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "fairlead_discovery_refused_leases_removed_total",
 		Help: "Expired leases removed because their ports refused connections.",
 	})}
 	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(s.removed)
+		cfg.Metrics.MustRegister(s.removedTotal)
 	}
 	return s
 }
 
 func (*Source) Name() registry.Source { return registry.Lease }
 
-func (*Source) Traits() source.Traits { return source.Traits{Renewed: true, MaxLag: TTL + time.Second} }
+func (*Source) Traits() source.Traits {
+	return source.Traits{LeaseBased: true, MaxLag: TTL + time.Second}
+}
 
-// Run serves leases until ctx ends with this replica's leadership. Stored leases get a fresh TTL.
+// Run accepts registrations and renewals until ctx ends. Existing leases start with a full TTL.
 func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.mu.Lock()
 	s.sink, s.leases = sink, map[string]*lease{}
 	for _, x := range sink.Instances() {
-		s.leases[x.ID] = &lease{Instance: x, renewed: s.now + 1}
+		s.leases[x.ID] = &lease{Instance: x, renewedTick: s.tick + 1}
 	}
 	s.mu.Unlock()
 	sink.Start(s.expireLeases)
@@ -170,7 +173,7 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 		return nil, nil, errcode.New(errcode.Invalid, "",
 			"%s has reached the limit of %d leases for service %s", r.Registrant, maxLeases, r.Service)
 	}
-	l := &lease{renewed: s.now, pending: true, Instance: registry.Instance{
+	l := &lease{renewedTick: s.tick, pending: true, Instance: registry.Instance{
 		ID: ulid.Make().String(), Service: r.Service, Revision: r.Revision, Zone: r.Zone,
 		Address: r.Address, Scope: r.Registrant, Listening: true,
 	}}
@@ -178,8 +181,8 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 	return l, s.sink, nil
 }
 
-// find returns a lease that belongs to the identity.
-func (s *Source) find(registrant, id string) (*lease, error) {
+// ownedLease returns an instance's lease, or an error if registrant does not hold it.
+func (s *Source) ownedLease(registrant, id string) (*lease, error) {
 	l := s.leases[id]
 	switch {
 	case s.sink == nil:
@@ -197,15 +200,15 @@ func (s *Source) find(registrant, id string) (*lease, error) {
 func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l, err := s.find(registrant, id)
+	l, err := s.ownedLease(registrant, id)
 	if err != nil {
 		return err
 	}
-	s.sink.Report(registrant, id, source.Readiness{State: fleet.InstanceLive, SelfReport: report})
-	l.renewed = s.now
+	s.sink.ReportReadiness(registrant, id, source.Readiness{State: fleet.InstanceLive, SelfReport: report})
+	l.renewedTick = s.tick
 	if l.Expired {
 		l.Expired, l.refusals = false, 0
-		s.update(l)
+		s.reportToSink(l)
 	}
 	return nil
 }
@@ -214,17 +217,17 @@ func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 func (s *Source) Deregister(registrant, id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l, err := s.find(registrant, id)
+	l, err := s.ownedLease(registrant, id)
 	if err != nil {
 		return err
 	}
-	l.Terminating, l.renewed = true, s.now
-	s.update(l)
+	l.Terminating, l.renewedTick = true, s.tick
+	s.reportToSink(l)
 	return nil
 }
 
-// update reports a lease's changed instance to the sink, and drops the lease if it is gone.
-func (s *Source) update(l *lease) {
+// reportToSink sends the lease's instance to the sink. It drops the lease if the instance is gone.
+func (s *Source) reportToSink(l *lease) {
 	if l.Gone {
 		delete(s.leases, l.ID)
 	}

@@ -45,7 +45,7 @@ func TestConformance(t *testing.T) {
 func TestRegister_FailedWriteLeavesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{})
-		l := sourcetest.NewLeader(t, s)
+		l := sourcetest.NewHarness(t, s)
 		r := Registration{Service: "web", Address: "10.0.0.1:80", Registrant: "ann"}
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()

@@ -26,7 +26,7 @@ import (
 // Kind is the store kind of a Service, keyed by service name.
 const Kind = "static"
 
-// Service is the declaration of a service's endpoints.
+// Service is the stored list of endpoints that an operator declared for a service.
 type Service struct {
 	Service   string     `json:"service"`
 	Endpoints []Endpoint `json:"endpoints"`
@@ -39,10 +39,10 @@ type Endpoint struct {
 	Zone    string `json:"zone,omitempty"`
 }
 
-// Source reads declarations from the store.
+// Source reports the static endpoints that operators have declared in the store.
 type Source struct {
 	Store store.Store
-	// Sequence returns a number that advances when a document of one of the kinds changes.
+	// Sequence returns a number that increases when a stored document of the given kinds changes.
 	Sequence func(kinds ...string) uint64
 }
 
@@ -50,6 +50,7 @@ func (Source) Name() registry.Source { return registry.Static }
 
 func (Source) Traits() source.Traits { return source.Traits{OutcomesOnly: true} }
 
+// Run reports the declared endpoints to the sink whenever they change, until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
 	var readAt uint64
 	var deleted []string // scopes that the previous tick emptied
@@ -65,9 +66,9 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 		if at == readAt && at != 0 {
 			return
 		}
-		declared, err := s.read(ctx)
+		declared, err := s.readEndpoints(ctx)
 		if err != nil {
-			sink.Fail(source.AllScopes, err)
+			sink.ReportError(source.AllScopes, err)
 			return
 		}
 		readAt = at
@@ -78,14 +79,14 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 		}
 		intended := func(registry.Instance) bool { return true }
 		for name, instances := range declared {
-			sink.List(source.Listing{Scope: name, Instances: instances, Explains: intended})
+			sink.SetListings(source.Listing{Scope: name, Instances: instances, ExitExpected: intended})
 		}
 	})
 	<-ctx.Done()
 }
 
-// read returns the declared endpoints by service.
-func (s Source) read(ctx context.Context) (map[string][]source.Instance, error) {
+// readEndpoints returns the declared endpoints by service.
+func (s Source) readEndpoints(ctx context.Context) (map[string][]source.Instance, error) {
 	docs, _, err := s.Store.List(ctx, store.Query{Kind: Kind})
 	if err != nil {
 		return nil, err

@@ -22,7 +22,7 @@ func TestConformance(t *testing.T) {
 			}
 			sequence++
 			writes := []store.Write{{Key: store.Key{Kind: Kind, Name: "web"}, Unconditional: true, Body: body}}
-			if _, err := st.Apply(t.Context(), store.Apply{ID: fmt.Sprint(sequence), Writes: writes}); err != nil {
+			if _, err := st.Apply(t.Context(), store.Transaction{ID: fmt.Sprint(sequence), Writes: writes}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -43,7 +43,7 @@ type Rule struct {
 const (
 	procJoin  = "fairlead.v1.IdentityService/Join"
 	procRenew = "fairlead.v1.IdentityService/Renew"
-	// Operators request caller identities, and hosts request service identities.
+	// Methods that issue certificates: to external applications, and to services that run on hosts.
 	procIssueCaller  = "fairlead.v1.IdentityService/IssueCaller"
 	procIssueService = "fairlead.v1.IdentityService/IssueService"
 	procRevoke       = "fairlead.v1.IdentityService/RevokeIdentity"
@@ -51,7 +51,7 @@ const (
 	procRevocations  = "fairlead.v1.IdentityService/WatchRevocations"
 	procSubscribe    = "fairlead.v1.SubscriptionService/*"
 	procReport       = "fairlead.v1.EvidenceService/ReportOutcomes"
-	procMerged       = "fairlead.v1.EvidenceService/ReportMerged"
+	procReportMerged = "fairlead.v1.EvidenceService/ReportMerged"
 	procRegister     = "fairlead.v1.RegistryService/*"
 	procResolve      = "fairlead.v1.ResolveService/*"
 )
@@ -64,7 +64,7 @@ func Rules() []Rule {
 		{Expired, SocketControl, []string{procRenew}},
 		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", procSubscribe, procReport, procRevocations, procRenew}},
-		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRevocations, procRenew}},
+		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
@@ -130,7 +130,7 @@ func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 	// Local peers are valid only on the Unix socket, which accepts no other peers.
 	if peer.Local == (socket == SocketLocal) {
 		for _, r := range Rules() {
-			if r.Subject == subject && r.Socket == socket && r.covers(procedure) {
+			if r.Subject == subject && r.Socket == socket && r.matchesProcedure(procedure) {
 				return nil
 			}
 		}
@@ -141,7 +141,7 @@ func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 // hasRule reports whether the access table lists the RPC method for any peer or socket.
 func hasRule(procedure string) bool {
 	procedure = strings.TrimPrefix(procedure, "/")
-	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.covers(procedure) })
+	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.matchesProcedure(procedure) })
 }
 
 // allowedPathsHint returns an error hint listing the RPC paths that subject may call on socket.
@@ -161,7 +161,7 @@ func allowedPathsHint(socket Socket, subject Subject) string {
 	return "available paths are " + strings.Join(paths, " and ")
 }
 
-func (r Rule) covers(procedure string) bool {
+func (r Rule) matchesProcedure(procedure string) bool {
 	service, method, ok := strings.Cut(procedure, "/")
 	if !ok || method == "" || strings.Contains(method, "/") {
 		return false

@@ -135,7 +135,7 @@ func TestRules_CoverEveryProcedure(t *testing.T) {
 			known[m] = true
 			var covered bool
 			for _, r := range Rules() {
-				covered = covered || r.covers(m)
+				covered = covered || r.matchesProcedure(m)
 			}
 			if !covered {
 				t.Errorf("no rule allows %s", m)
@@ -265,7 +265,7 @@ func TestGuard_CreditSocketAllowsOnlyHosts(t *testing.T) {
 func serveCredits(t *testing.T, k *identity.Keystore, g Guard) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(identity.ServerOptions{Revoked: g.Revoked})),
+	srv := grpc.NewServer(grpc.Creds(k.TLSServerCredentials(identity.ServerOptions{Revoked: g.Revoked})),
 		grpc.StreamInterceptor(g.Stream), grpc.UnknownServiceHandler(echoStream))
 	done := make(chan error, 1)
 	go func() { done <- grpctest.Serve(srv, ln) }()

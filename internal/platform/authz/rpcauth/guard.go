@@ -35,9 +35,9 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 	})
 }
 
-// PrincipalHeader carries the SPIFFE ID of the client whose request a standby forwards to the leader.
-// The request is authorized and recorded as that client's. The header is ignored unless the peer is a
-// control-plane replica.
+// PrincipalHeader carries the original client's SPIFFE ID when a standby replica forwards a request
+// to the leader. The leader authorizes and audits the request as that client. The header is ignored
+// unless a control-plane replica sent it.
 const PrincipalHeader = "Fairlead-Principal"
 
 // HTTP wraps a handler that is served over TLS, rejecting unauthorized or revoked peers.
@@ -68,7 +68,7 @@ func (g Guard) authorizeAndServe(w http.ResponseWriter, r *http.Request, p ident
 	defer cancel()
 	stop := g.Revoked.OnRevoke(p, cancel)
 	defer stop()
-	if err := g.check(r.URL.Path, p); err != nil {
+	if err := g.authorize(r.URL.Path, p); err != nil {
 		WriteError(w, r, err)
 		return
 	}
@@ -99,7 +99,7 @@ func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 
 // Unary is a gRPC interceptor that rejects unary calls from unauthorized or revoked peers.
 func (g Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	ctx, err := g.admit(ctx, info.FullMethod)
+	ctx, err := g.authorizeGRPC(ctx, info.FullMethod)
 	if err != nil {
 		return nil, errcode.ToGRPC(err)
 	}
@@ -108,20 +108,20 @@ func (g Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, h
 
 // Stream is a gRPC interceptor that rejects streams from unauthorized or revoked peers.
 func (g Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	ctx, err := g.admit(ss.Context(), info.FullMethod)
+	ctx, err := g.authorizeGRPC(ss.Context(), info.FullMethod)
 	if err != nil {
 		return errcode.ToGRPC(err)
 	}
 	return handler(srv, &authorizedStream{ServerStream: ss, ctx: ctx})
 }
 
-// admit authorizes a gRPC call and returns a context that carries the peer's identity.
-func (g Guard) admit(ctx context.Context, procedure string) (context.Context, error) {
+// authorizeGRPC authorizes a gRPC call and returns a context that carries the peer's identity.
+func (g Guard) authorizeGRPC(ctx context.Context, procedure string) (context.Context, error) {
 	p, err := g.grpcPeer(ctx)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	if err := g.check(procedure, p); err != nil {
+	if err := g.authorize(procedure, p); err != nil {
 		return nil, err
 	}
 	return identity.ContextWithPeer(ctx, p), nil
@@ -139,12 +139,12 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 	return identity.PeerAt(info.State, g.now())
 }
 
-// check authorizes a call. It returns Unauthenticated for a denied anonymous peer, NotFound for an
+// authorize authorizes a call. It returns Unauthenticated for a denied anonymous peer, NotFound for an
 // unknown procedure, and Forbidden for any other denial.
-func (g Guard) check(procedure string, p identity.Peer) error {
+func (g Guard) authorize(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Contains(id) {
-			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
+			const hint = "a revoked identity cannot be restored: create one with a new name; see `fairlead identity list`"
 			err := errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
 			err.Reason = errcode.ReasonRevoked
 			return err

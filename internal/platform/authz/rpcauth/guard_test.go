@@ -91,7 +91,7 @@ const operatorAPI = "fairlead.v1.ServiceAPIService/GetStatus"
 
 func TestServerCertificate_ValidForHostNamesAndIPs(t *testing.T) {
 	p := startServer(t, func(p *testServer) {
-		if err := p.ca.Issue(p.control, identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Control, Name: "a"}, identity.WithHosts("control.example", "10.1.2.3", "::1", "")); err != nil {
+		if err := p.ca.Issue(p.control, identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Control, Name: "a"}, identity.WithAltNames("control.example", "10.1.2.3", "::1", "")); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -103,7 +103,7 @@ func startServer(t *testing.T, change func(*testServer)) *testServer {
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	p.addr = ln.Addr().String()
 	cfg := p.control.ServerTLS(identity.ServerOptions{})
-	split := tlssplit.Splitter{Match: identity.IsRole, Log: slog.New(slog.DiscardHandler)}
+	split := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: slog.New(slog.DiscardHandler)}
 	roles, others := split.Split(ln, cfg)
 	guard := Guard{Socket: SocketControl, Now: p.serverNow.now}
 	rpc := grpc.NewServer(grpc.Creds(identity.ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary),

@@ -228,7 +228,7 @@ func testDelete(t *testing.T, b bucket.Bucket) {
 func testBadNames(t *testing.T, b bucket.Bucket) {
 	for _, name := range []string{
 		"", "/", "/a", "a/", "a//b", ".", "..", "../a", "a/../b", "a/./b", "a/..", "a\x00b", "a\nb", "\x7f", "a\xff",
-		strings.Repeat("x", bucket.MaxPart+1), strings.Repeat("x/", bucket.MaxName/2) + "x",
+		strings.Repeat("x", bucket.MaxSegmentBytes+1), strings.Repeat("x/", bucket.MaxNameBytes/2) + "x",
 	} {
 		_, err := b.Put(t.Context(), name, strings.NewReader("x"), false)
 		wantError(t, err, bucket.ErrBadName)
@@ -238,8 +238,8 @@ func testBadNames(t *testing.T, b bucket.Bucket) {
 		wantError(t, err, bucket.ErrBadName)
 		wantError(t, b.Delete(t.Context(), name), bucket.ErrBadName)
 	}
-	longest := strings.Repeat(strings.Repeat("x", bucket.MaxPart)+"/", 2)
-	longest += strings.Repeat("x", bucket.MaxName-len(longest))
+	longest := strings.Repeat(strings.Repeat("x", bucket.MaxSegmentBytes)+"/", 2)
+	longest += strings.Repeat("x", bucket.MaxNameBytes-len(longest))
 	mustPut(t, b, longest, "x")
 	wantContent(t, b, longest, "x")
 }

@@ -3,6 +3,7 @@
 package dir
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -48,31 +50,31 @@ func Open(dir string) (*Bucket, error) {
 	return openBucket(dir, func(fs.FileInfo) bool { return true })
 }
 
-// leftoverAge is the age at which a temporary file in a shared directory is considered abandoned.
-const leftoverAge = 24 * time.Hour
+// abandonedTempFileAge is the age at which a temporary file in a shared directory is considered abandoned.
+const abandonedTempFileAge = 24 * time.Hour
 
 // OpenShared is like Open, but keeps recent temporary files, which other processes may be writing.
 func OpenShared(dir string) (*Bucket, error) {
 	return openBucket(dir, isAbandonedTempFile)
 }
 
-func isAbandonedTempFile(st fs.FileInfo) bool { return time.Since(st.ModTime()) > leftoverAge }
+func isAbandonedTempFile(st fs.FileInfo) bool { return time.Since(st.ModTime()) > abandonedTempFileAge }
 
-// openBucket opens the bucket in dir, and deletes each temporary file for which leftover is true.
-func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
+// openBucket opens the bucket in dir, and deletes the temporary files that match isAbandoned.
+func openBucket(dir string, isAbandoned func(fs.FileInfo) bool) (*Bucket, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the bucket %s: %w", dir, err)
 	}
-	root, err := openRoot(dir, leftover)
+	root, err := openRoot(dir, isAbandoned)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the bucket %s: %w", dir, err)
 	}
 	return &Bucket{dir: dir, root: root}, nil
 }
 
-// openRoot opens or creates dir, and deletes each temporary file for which leftover is true.
-func openRoot(dir string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error) {
+// openRoot opens or creates dir, and deletes the temporary files that match isAbandoned.
+func openRoot(dir string, isAbandoned func(fs.FileInfo) bool) (_ *os.Root, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, wrapDiskFull(err)
 	}
@@ -88,21 +90,20 @@ func openRoot(dir string, leftover func(fs.FileInfo) bool) (_ *os.Root, err erro
 	if _, err := ensureSubdirs(root); err != nil {
 		return nil, err
 	}
-	if err := removeLeftovers(root, leftover); err != nil {
+	if err := removeAbandonedTempFiles(root, isAbandoned); err != nil {
 		return nil, err
 	}
 	return root, fsutil.SyncDirIn(root, ".")
 }
 
-// removeLeftovers removes the temporary files for which leftover returns true.
-func removeLeftovers(root *os.Root, leftover func(fs.FileInfo) bool) error {
+func removeAbandonedTempFiles(root *os.Root, isAbandoned func(fs.FileInfo) bool) error {
 	entries, err := fs.ReadDir(root.FS(), tmpDir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
 		st, err := e.Info()
-		if err == nil && leftover(st) {
+		if err == nil && isAbandoned(st) {
 			err = root.RemoveAll(tmpDir + "/" + e.Name())
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the writer may have just renamed it
@@ -210,4 +211,68 @@ func wrapDiskFull(err error) error {
 		return fmt.Errorf("%w: %w", bucket.ErrFull, err)
 	}
 	return err
+}
+
+// List returns the blobs with the prefix. It skips directories that cannot contain a match.
+func (b *Bucket) List(ctx context.Context, prefix string) ([]bucket.Info, error) {
+	l := blobCollector{ctx: ctx, prefix: prefix}
+	start := blobsDir
+	for _, part := range parentDirs(prefix) {
+		start = path.Join(start, dirPrefix+part)
+	}
+	root, err := b.currentRoot()
+	if err != nil {
+		return nil, fmt.Errorf("cannot list blobs %q: %w", prefix, err)
+	}
+	err = fs.WalkDir(root.FS(), start, l.visit)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("cannot list blobs %q: %w", prefix, err)
+	}
+	slices.SortFunc(l.found, func(x, y bucket.Info) int { return cmp.Compare(x.Name, y.Name) })
+	return l.found, nil
+}
+
+// parentDirs returns the directories in a blob name prefix (a and b for "a/b/c"), or nil if invalid.
+func parentDirs(prefix string) []string {
+	i := strings.LastIndex(prefix, "/")
+	if i < 0 || bucket.CheckName(prefix[:i]) != nil {
+		return nil
+	}
+	return strings.Split(prefix[:i], "/")
+}
+
+// blobCollector collects the blobs whose names start with prefix during a directory walk.
+type blobCollector struct {
+	ctx    context.Context
+	prefix string
+	found  []bucket.Info
+}
+
+func (l *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := cmp.Or(err, l.ctx.Err()); err != nil {
+		return err
+	}
+	if d.IsDir() {
+		dir := namePrefix(filePath)
+		if !strings.HasPrefix(dir, l.prefix) && !strings.HasPrefix(l.prefix, dir) {
+			return fs.SkipDir
+		}
+		return nil
+	}
+	n, ok := blobName(filePath)
+	if !ok || !strings.HasPrefix(n, l.prefix) {
+		return nil
+	}
+	st, err := d.Info()
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // deleted concurrently
+	}
+	if err != nil {
+		return err
+	}
+	l.found = append(l.found, blobInfo(n, st))
+	return nil
 }

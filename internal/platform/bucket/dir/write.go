@@ -24,7 +24,7 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, err)
 	}
 	_, retained := bucket.RetainedUntil(name)
-	i, err := put(ctx, root, name, r, ifAbsent || retained)
+	i, err := writeBlob(ctx, root, name, r, ifAbsent || retained)
 	if !b.isCurrent(root) && !errors.Is(err, bucket.ErrExists) {
 		err = errMoved
 	}
@@ -34,8 +34,8 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 	return i, nil
 }
 
-func put(ctx context.Context, root *os.Root, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
-	if ifAbsent { // only an optimization; commit checks atomically
+func writeBlob(ctx context.Context, root *os.Root, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
+	if ifAbsent { // only an optimization; moveIntoPlace checks atomically
 		if _, err := root.Stat(blobPath(name)); err == nil {
 			return bucket.Info{}, bucket.ErrExists
 		}
@@ -50,18 +50,17 @@ func put(ctx context.Context, root *os.Root, name string, r io.Reader, ifAbsent 
 			err = errors.Join(err, e)
 		}
 	}()
-	st, err := copyAndClose(ctx, f, r)
+	st, err := copySyncAndClose(ctx, f, r)
 	if err != nil {
 		return bucket.Info{}, err
 	}
-	if err := commit(root, tmp, blobPath(name), ifAbsent); err != nil {
+	if err := moveIntoPlace(root, tmp, blobPath(name), ifAbsent); err != nil {
 		return bucket.Info{}, err
 	}
 	return blobInfo(name, st), nil
 }
 
-// copyAndClose copies r to f, then syncs and closes f.
-func copyAndClose(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
+func copySyncAndClose(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
 	_, err := io.Copy(f, contextReader{ctx, r})
 	if err == nil {
 		err = f.Sync()
@@ -86,8 +85,8 @@ func (r contextReader) Read(p []byte) (int, error) {
 	return r.r.Read(p)
 }
 
-// commit durably moves the file tmp to filePath. If ifAbsent is set, it fails when filePath exists.
-func commit(root *os.Root, tmp, filePath string, ifAbsent bool) error {
+// moveIntoPlace durably moves the file tmp to filePath. If ifAbsent is set, it fails when filePath exists.
+func moveIntoPlace(root *os.Root, tmp, filePath string, ifAbsent bool) error {
 	if err := mkdirAll(root, path.Dir(filePath)); err != nil {
 		return err
 	}

@@ -54,87 +54,87 @@ func (c Config) joinToken(ctx context.Context) (string, error) {
 		c.Token = strings.TrimSpace(string(content))
 	}
 	if c.Token == "" {
-		return "", errcode.New(errcode.Invalid, c.hint(), "%s %s has not joined the cluster and has no join token", c.Role, c.Name)
+		return "", errcode.New(errcode.Invalid, c.joinTokenHint(), "%s %s has not joined the cluster and has no join token", c.Role, c.Name)
 	}
 	return c.Token, nil
 }
 
-// hint returns advice for the operator on how to supply a join token. A member that has joined before
-// needs a token that was created for its name.
-func (c Config) hint() string {
+// joinTokenHint returns advice for the operator on how to supply a join token.
+func (c Config) joinTokenHint() string {
+	// Rejoining needs a token that was created for this name.
 	create := fmt.Sprintf("run `fairlead token create --role %s --name %s`", c.Role, c.Name)
 	switch {
 	case c.CreateToken != nil:
-		return "no action is needed: the role joins again automatically"
+		return "no action is needed: this process rejoins the cluster automatically"
 	case c.TokenFile != "":
 		return create + " and write the token to " + c.TokenFile
 	}
 	return create + " and pass the token with --token or --token-file"
 }
 
-// Member obtains and renews the certificate of one cluster member, such as a gateway or host.
-type Member struct {
+// Enroller obtains and renews the certificate of one component, such as a gateway or host.
+type Enroller struct {
 	Keys *identity.Keystore
 
 	cfg           Config
-	connected     func() bool // reports whether the member is connected to the control plane
+	connected     func() bool // reports whether there is a connection to the control plane
 	log           *slog.Logger
 	mismatchGauge prometheus.Gauge
 
-	mu       sync.Mutex
-	mismatch error // set while the control plane uses a different CA
+	mu         sync.Mutex
+	caMismatch error // set while the control plane uses a different CA
 }
 
-// New returns a Member and registers its metric and readiness check. connected reports whether the
-// role has a connection to the control plane, which proves that both use the same CA.
-func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Member {
+// New returns an Enroller and registers its metric and readiness check. connected must report whether
+// there is a connection to the control plane. The CA is checked only while there is none.
+func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Enroller {
 	role := string(cfg.Role)
-	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("component", "identity", role, cfg.Name)}
-	m.mismatchGauge = prometheus.NewGauge(prometheus.GaugeOpts{
+	e := &Enroller{Keys: keys, cfg: cfg, connected: connected, log: log.With("component", "identity", role, cfg.Name)}
+	e.mismatchGauge = prometheus.NewGauge(prometheus.GaugeOpts{
 		Namespace: "fairlead", Subsystem: "identity", Name: "ca_mismatch",
 		Help:        "1 while the control plane uses a different certificate authority than this role.",
 		ConstLabels: prometheus.Labels{"role": role, "name": cfg.Name},
 	})
-	ops.Registry().MustRegister(m.mismatchGauge)
-	ops.AddCheck("identity of "+role+" "+cfg.Name, m.checkReady)
-	return m
+	ops.Registry().MustRegister(e.mismatchGauge)
+	ops.AddCheck("identity of "+role+" "+cfg.Name, e.checkReady)
+	return e
 }
 
-func (m *Member) checkReady() error {
-	_, err := m.Keys.Current()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return cmp.Or(err, m.mismatch)
+func (e *Enroller) checkReady() error {
+	_, err := e.Keys.Current()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return cmp.Or(err, e.caMismatch)
 }
 
-func (m *Member) setCAMismatch(err error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (e *Enroller) setCAMismatch(err error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	switch {
-	case err == nil && m.mismatch != nil:
-		m.log.Info("CA mismatch resolved")
-		m.mismatchGauge.Set(0)
-	case err != nil && (m.mismatch == nil || m.mismatch.Error() != err.Error()):
-		m.log.Error("the control plane uses a different CA; serving from cached state until this role joins again with a new token",
-			"error", err, "hint", m.cfg.hint())
-		m.mismatchGauge.Set(1)
+	case err == nil && e.caMismatch != nil:
+		e.log.Info("CA mismatch resolved")
+		e.mismatchGauge.Set(0)
+	case err != nil && (e.caMismatch == nil || e.caMismatch.Error() != err.Error()):
+		e.log.Error("the control plane uses a different CA; serving from cached state until this process rejoins with a new join token",
+			"error", err, "hint", e.cfg.joinTokenHint())
+		e.mismatchGauge.Set(1)
 	}
-	m.mismatch = err
+	e.caMismatch = err
 }
 
 // Join exchanges a join token for a certificate, retrying while the control plane is unreachable. It
 // gives up if the token is rejected, unless it came from a file that the operator can update.
-func (m *Member) Join(ctx context.Context) error {
+func (e *Enroller) Join(ctx context.Context) error {
 	for logged := ""; ; {
-		err := m.joinOnce(ctx)
+		err := e.joinOnce(ctx)
 		rejected := errors.Is(err, errcode.Unauthenticated) || errors.Is(err, errcode.Invalid) ||
 			errors.Is(err, errcode.Forbidden) || errors.Is(err, errcode.Exists)
-		if err == nil || rejected && m.cfg.TokenFile == "" {
+		if err == nil || rejected && e.cfg.TokenFile == "" {
 			return err
 		}
 		if err.Error() != logged {
 			logged = err.Error()
-			m.log.Warn("cannot join the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
+			e.log.Warn("cannot join the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
 		}
 		if !retry.Sleep(ctx, retryInterval) {
 			return ctx.Err()
@@ -142,17 +142,17 @@ func (m *Member) Join(ctx context.Context) error {
 	}
 }
 
-func (m *Member) joinOnce(ctx context.Context) error {
-	token, err := m.cfg.joinToken(ctx)
+func (e *Enroller) joinOnce(ctx context.Context) error {
+	token, err := e.cfg.joinToken(ctx)
 	if err != nil {
 		return err
 	}
-	for _, address := range m.cfg.Servers {
+	for _, address := range e.cfg.Servers {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-		err = identity.Join(ctx, m.Keys, identity.JoinConfig{Address: address, Token: token, Name: m.cfg.Name})
+		err = identity.Join(ctx, e.Keys, identity.JoinConfig{Address: address, Token: token, Name: e.cfg.Name})
 		cancel()
 		if err == nil {
-			m.log.Info("joined the cluster", "server", address)
+			e.log.Info("joined the cluster", "server", address)
 			return nil
 		}
 	}
@@ -160,36 +160,37 @@ func (m *Member) joinOnce(ctx context.Context) error {
 }
 
 // Run keeps the certificate renewed, and rejoins if the cluster's CA changes, until ctx is done.
-func (m *Member) Run(ctx context.Context) error {
+func (e *Enroller) Run(ctx context.Context) error {
 	renewer := credential.Renewer{
-		OnRenew: func(c *credential.Credential) { m.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
-		OnError: func(err error) { m.log.Warn("cannot renew identity; retrying", "error", err) },
+		OnRenew: func(c *credential.Credential) { e.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
+		OnError: func(err error) { e.log.Warn("cannot renew identity; retrying", "error", err) },
 	}
-	dial := grpc.WithTransportCredentials(identity.ClientCredentials(m.Keys, identity.Control))
+	dial := grpc.WithTransportCredentials(identity.ClientCredentials(e.Keys, identity.Control))
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	renewing.Go(func() { renewer.RunWhenIssued(ctx, m.Keys, credential.RenewVia(m.cfg.Servers, dial)) })
+	renewing.Go(func() { renewer.RunWhenIssued(ctx, e.Keys, credential.RenewVia(e.cfg.Servers, dial)) })
 	for retry.Sleep(ctx, retryInterval) {
-		if !m.connected() {
-			mismatch := m.checkCA(ctx)
+		if !e.connected() {
+			mismatch := e.detectCAMismatch(ctx)
 			if mismatch == nil {
 				continue
 			}
-			m.setCAMismatch(mismatch)
-			if err := m.joinOnce(ctx); err != nil {
-				m.log.Debug("cannot rejoin the cluster; retrying", "error", err)
+			e.setCAMismatch(mismatch)
+			if err := e.joinOnce(ctx); err != nil {
+				e.log.Debug("cannot rejoin the cluster; retrying", "error", err)
 				continue
 			}
 		}
-		m.setCAMismatch(nil)
+		e.setCAMismatch(nil)
 	}
 	return nil
 }
 
-// checkCA returns an error only if the first reachable control-plane server has an untrusted CA.
-func (m *Member) checkCA(ctx context.Context) error {
-	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: m.Keys.ClientTLS(identity.Control)}
-	for _, address := range m.cfg.Servers {
+// detectCAMismatch returns an error if the control plane presents a certificate from an untrusted CA.
+// It returns nil if no server is reachable.
+func (e *Enroller) detectCAMismatch(ctx context.Context) error {
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: e.Keys.ClientTLS(identity.Control)}
+	for _, address := range e.cfg.Servers {
 		conn, err := dialer.DialContext(ctx, "tcp", address)
 		if err == nil {
 			_ = conn.Close() // only the handshake matters

@@ -12,11 +12,11 @@ import (
 func TestHint_IncludesRoleAndName(t *testing.T) {
 	const want = "fairlead token create --role host --name h1"
 	for _, file := range []string{"", "token"} {
-		if hint := (Config{Role: identity.Host, Name: "h1", TokenFile: file}).hint(); !strings.Contains(hint, "`"+want+"`") {
+		if hint := (Config{Role: identity.Host, Name: "h1", TokenFile: file}).joinTokenHint(); !strings.Contains(hint, "`"+want+"`") {
 			t.Errorf("the hint is %q", hint)
 		}
 	}
-	none := &Member{cfg: Config{Role: identity.Host, Name: "h1"}}
+	none := &Enroller{cfg: Config{Role: identity.Host, Name: "h1"}}
 	if hint := errcode.HintOf(none.joinOnce(t.Context())); !strings.Contains(hint, "`"+want+"`") {
 		t.Errorf("the hint is %q", hint)
 	}

@@ -19,16 +19,16 @@ import (
 
 var recordKey = store.Key{Kind: leader.Kind, Name: "ca"}
 
-// record identifies the CA that all replicas sharing a store must use, and when it was chosen.
-type record struct {
+// caRecord identifies the CA that all replicas sharing a store must use, and when it was chosen.
+type caRecord struct {
 	Fingerprint string    `json:"fingerprint"`
 	Since       time.Time `json:"since"`
 }
 
-// Open opens the CA in dir, which must be the one recorded in the store. If none is recorded or
-// replace is set, it creates the CA if necessary and records it.
+// Open opens the CA in dir and verifies that the store records the same CA. If the store records
+// none, or replace is set, the CA in dir is created if missing and becomes the recorded one.
 func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identity.CA, error) {
-	var recorded record
+	var recorded caRecord
 	doc, err := s.Get(ctx, recordKey)
 	if err == nil {
 		err = json.Unmarshal(doc.Body, &recorded)
@@ -57,22 +57,22 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 	return a, nil
 }
 
-const copyHint = "copy the CA directory from another replica, or point --ca-dir at it"
+const copyCAHint = "copy the CA directory from another replica, or point --ca-dir at it"
 
-func (r record) caMismatchError(problem string) error {
-	hint := copyHint + "; if it is lost, use --new-ca and join every role again with a new token"
+func (r caRecord) caMismatchError(problem string) error {
+	hint := copyCAHint + "; if it is lost, use --new-ca and join every role again with a new token"
 	return errcode.New(errcode.Invalid, hint, "%s: the store has used CA %s since %s",
 		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
 }
 
-// recordCAFingerprint saves which CA all replicas must use. version is that of the record when it was
-// read; the call fails if another replica has recorded a different CA since.
-func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, version uint64) error {
-	body, err := json.Marshal(record{Fingerprint: fingerprint, Since: time.Now()})
+// recordCAFingerprint saves which CA all replicas must use. It fails if another replica has saved a
+// different CA since the caller read the record at expectedVersion.
+func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, expectedVersion uint64) error {
+	body, err := json.Marshal(caRecord{Fingerprint: fingerprint, Since: time.Now()})
 	if err != nil {
 		return err
 	}
-	apply := store.Apply{ID: rand.Text(), Writes: []store.Write{{Key: recordKey, Expect: version, Body: body}}}
+	apply := store.Transaction{ID: rand.Text(), Writes: []store.Write{{Key: recordKey, Expect: expectedVersion, Body: body}}}
 	for {
 		_, err = s.Apply(ctx, apply)
 		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || !retry.Sleep(ctx, 100*time.Millisecond) {
@@ -80,11 +80,11 @@ func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string,
 		}
 	}
 	if conflict := store.AsConflict(err); conflict != nil {
-		var other record
+		var other caRecord
 		if json.Unmarshal(conflict.Current.Body, &other) == nil && other.Fingerprint == fingerprint {
 			return nil
 		}
-		return errcode.New(errcode.Conflict, copyHint, "another replica recorded a different CA first")
+		return errcode.New(errcode.Conflict, copyCAHint, "another replica recorded a different CA first")
 	}
 	if err != nil {
 		return fmt.Errorf("cannot record the CA in the store: %w", err)

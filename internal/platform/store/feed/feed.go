@@ -15,53 +15,53 @@ import (
 
 // Size limits of a Feed's in-memory cache of recent commits.
 const (
-	maxCommits = 512
-	maxBytes   = 1 << 20 // total size of document bodies
+	maxCachedCommits = 512
+	maxCachedBytes   = 1 << 20 // total size of document bodies
 )
 
 // Log reads a database's commit log. Commit sequence numbers increase but may have gaps.
 type Log struct {
-	// Bounds returns the newest sequence, and the sequence up to which the log has been pruned.
-	Bounds func(ctx context.Context) (newest, floor uint64, err error)
-	// Read returns one or more whole commits directly after sequence from. An error ends the watcher.
-	Read func(ctx context.Context, from uint64) ([]store.Commit, error)
+	// Bounds returns the sequence numbers of the newest commit and of the last pruned commit.
+	Bounds func(ctx context.Context) (newest, prunedThrough uint64, err error)
+	// Read returns the next one or more whole commits. An error ends the watcher.
+	Read func(ctx context.Context, afterSequence uint64) ([]store.Commit, error)
 }
 
 // Feed delivers commits to watchers. It is safe for concurrent use.
 type Feed struct {
-	log     Log
-	alive   context.Context // canceled when the store closes or fails
-	changed notify.Broadcast
+	log      Log
+	storeCtx context.Context // canceled when the store closes or fails
+	changed  notify.Broadcast
 
-	mu             sync.Mutex
-	base, newest   uint64          // commit sequences that bound the cache
-	commits        []store.Commit  // all commits in (base, newest]
-	bytes          int             // total size of the cached document bodies
-	watchers       context.Context // parent of the watchers started since the last Invalidate
-	cancelWatchers context.CancelCauseFunc
+	mu                     sync.Mutex
+	evictedThrough, newest uint64          // commit sequence numbers
+	commits                []store.Commit  // cache of all commits in (evictedThrough, newest]
+	bytes                  int             // total size of the cached document bodies
+	watchersCtx            context.Context // parent of the watchers started since the last Invalidate
+	cancelWatchers         context.CancelCauseFunc
 }
 
-// New returns a Feed over log, whose newest commit has the given sequence number. When ctx is
-// canceled, watchers fail with its cause, or with store.ErrClosed if it has none.
-func New(ctx context.Context, sequence uint64, log Log) *Feed {
-	f := &Feed{log: log, alive: ctx, base: sequence, newest: sequence}
-	f.watchers, f.cancelWatchers = context.WithCancelCause(ctx)
+// New returns a Feed that serves watches from log. When ctx is canceled, watchers fail with the
+// cancellation cause, or with store.ErrClosed if there is none.
+func New(ctx context.Context, newestSequence uint64, log Log) *Feed {
+	f := &Feed{log: log, storeCtx: ctx, evictedThrough: newestSequence, newest: newestSequence}
+	f.watchersCtx, f.cancelWatchers = context.WithCancelCause(ctx)
 	return f
 }
 
-// Sequence returns the sequence number of the newest commit known to the feed.
-func (f *Feed) Sequence() uint64 {
+// NewestSequence returns the sequence number of the newest commit known to the feed.
+func (f *Feed) NewestSequence() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.newest
 }
 
-// Append delivers new commits to watchers. previous is the sequence number just before them; if that
-// is not the feed's newest sequence, Append does nothing and returns false.
-func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
+// Append delivers to watchers the commits that directly follow previousSequence. It does nothing and
+// returns false unless previousSequence equals f.NewestSequence().
+func (f *Feed) Append(previousSequence uint64, commits []store.Commit) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.newest != previous {
+	if f.newest != previousSequence {
 		return false
 	}
 	for _, c := range commits {
@@ -69,9 +69,9 @@ func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
 		f.bytes += totalBodyBytes(c)
 	}
 	n := 0
-	for ; len(f.commits)-n > maxCommits || f.bytes > maxBytes; n++ {
+	for ; len(f.commits)-n > maxCachedCommits || f.bytes > maxCachedBytes; n++ {
 		f.bytes -= totalBodyBytes(f.commits[n])
-		f.base = f.commits[n].Sequence
+		f.evictedThrough = f.commits[n].Sequence
 	}
 	f.commits = slices.Delete(f.commits, 0, n)
 	f.changed.Notify()
@@ -85,40 +85,40 @@ func totalBodyBytes(c store.Commit) (n int) {
 	return n
 }
 
-// Reset empties the cache and continues from sequence. Watchers read earlier commits from the log.
-func (f *Feed) Reset(sequence uint64) {
+// Reset empties the cache and sets the newest sequence number. Lagging watchers read from the log.
+func (f *Feed) Reset(newestSequence uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.resetLocked(sequence)
+	f.resetLocked(newestSequence)
 }
 
-// Invalidate empties the cache, continues from sequence, and fails all current watchers with cause.
-// Use it when documents changed without a log entry, so that watchers must list them again.
-func (f *Feed) Invalidate(sequence uint64, cause error) {
+// Invalidate is like Reset, but also fails all current watchers with cause. Use it when documents
+// changed without a log entry, so that watchers must list them again.
+func (f *Feed) Invalidate(newestSequence uint64, cause error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.cancelWatchers(cause)
-	f.watchers, f.cancelWatchers = context.WithCancelCause(f.alive)
-	f.resetLocked(sequence)
+	f.watchersCtx, f.cancelWatchers = context.WithCancelCause(f.storeCtx)
+	f.resetLocked(newestSequence)
 }
 
-func (f *Feed) resetLocked(sequence uint64) {
-	f.base, f.newest, f.commits, f.bytes = sequence, sequence, nil, 0
+func (f *Feed) resetLocked(newestSequence uint64) {
+	f.evictedThrough, f.newest, f.commits, f.bytes = newestSequence, newestSequence, nil, 0
 	f.changed.Notify()
 }
 
-// after returns a copy of the first commit after sequence number from, or a channel to wait on if
-// there is none yet. It returns neither if the commit is no longer cached.
-func (f *Feed) after(from uint64) (store.Commit, <-chan struct{}) {
+// nextCachedCommit returns a copy of the first commit newer than afterSequence. If there is none yet,
+// it returns a channel to wait on. Both results are zero if the commit was evicted.
+func (f *Feed) nextCachedCommit(afterSequence uint64) (store.Commit, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if from >= f.newest {
+	if afterSequence >= f.newest {
 		return store.Commit{}, f.changed.Wait()
 	}
-	if from < f.base {
+	if afterSequence < f.evictedThrough {
 		return store.Commit{}, nil
 	}
-	c := f.commits[sort.Search(len(f.commits), func(i int) bool { return f.commits[i].Sequence > from })]
+	c := f.commits[sort.Search(len(f.commits), func(i int) bool { return f.commits[i].Sequence > afterSequence })]
 	c.Changes = slices.Clone(c.Changes)
 	for i := range c.Changes {
 		c.Changes[i].Body = bytes.Clone(c.Changes[i].Body)

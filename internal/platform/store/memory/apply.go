@@ -24,7 +24,7 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return clone(d), nil
 }
 
-func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
@@ -55,29 +55,29 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, b.sequence, nil
 }
 
-// Apply commits the transaction a. The outcome is always known: it never returns store.ErrUnknown.
-func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+// Apply commits txn. It never returns store.ErrUnknown.
+func (s *Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
 	if err := s.checkOpen(ctx); err != nil {
 		return store.Result{}, err
 	}
-	if err := a.Validate(); err != nil {
+	if err := txn.Validate(); err != nil {
 		return store.Result{}, err
 	}
-	digest := a.Digest()
+	digest := txn.Digest()
 	b := s.backend
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.pruneLocked()
-	if earlier, ok := b.applied[a.ID]; ok {
+	if earlier, ok := b.committed[txn.ID]; ok {
 		if earlier.digest != digest {
-			return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, a.ID, earlier.sequence)
+			return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, txn.ID, earlier.sequence)
 		}
 		return store.Result{Sequence: earlier.sequence, Repeated: true}, nil
 	}
-	if err := a.CheckVersions(b.lookupLocked); err != nil {
+	if err := txn.CheckVersions(b.lookupLocked); err != nil {
 		return store.Result{}, err
 	}
-	b.commitLocked(a, digest)
+	b.commitLocked(txn, digest)
 	return store.Result{Sequence: b.sequence}, nil
 }
 
@@ -85,19 +85,19 @@ func (b *Backend) lookupLocked(key store.Key) (store.Document, error) {
 	return clone(b.documents[key.Kind][key.Name]), nil
 }
 
-func (b *Backend) commitLocked(a store.Apply, digest store.Digest) {
+func (b *Backend) commitLocked(txn store.Transaction, digest store.Digest) {
 	b.sequence++
-	c := store.Commit{Sequence: b.sequence, ApplyID: a.ID}
-	for _, w := range a.Writes {
+	c := store.Commit{Sequence: b.sequence, TransactionID: txn.ID}
+	for _, w := range txn.Writes {
 		if change, changed := b.writeLocked(w); changed {
 			c.Changes = append(c.Changes, change)
 		}
 	}
 	now := b.options.Now()
 	b.log = append(b.log, logEntry{commit: c, at: now})
-	record := applyRecord{id: a.ID, digest: digest, sequence: b.sequence, at: now}
-	b.applied[a.ID] = record
-	b.appliedOrder = append(b.appliedOrder, record)
+	record := committedTxn{id: txn.ID, digest: digest, sequence: b.sequence, at: now}
+	b.committed[txn.ID] = record
+	b.commitOrder = append(b.commitOrder, record)
 	b.pruneLocked()
 	b.wake.Notify()
 }
@@ -132,13 +132,13 @@ func (b *Backend) pruneLocked() {
 		n = max(n, len(b.log)-keep)
 	}
 	b.log = slices.Delete(b.log, 0, n)
-	b.floor += uint64(n)
+	b.prunedThrough += uint64(n)
 	n = 0
-	for n < len(b.appliedOrder) && b.appliedOrder[n].at.Before(cutoff) {
-		delete(b.applied, b.appliedOrder[n].id)
+	for n < len(b.commitOrder) && b.commitOrder[n].at.Before(cutoff) {
+		delete(b.committed, b.commitOrder[n].id)
 		n++
 	}
-	b.appliedOrder = slices.Delete(b.appliedOrder, 0, n)
+	b.commitOrder = slices.Delete(b.commitOrder, 0, n)
 }
 
 func clone(d store.Document) store.Document {

@@ -18,7 +18,7 @@ import (
 type Options struct {
 	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
-	// KeepCommits, if positive, limits the commits kept for watchers, but not the transaction IDs.
+	// KeepCommits, if positive, limits how many commits are kept for watchers.
 	KeepCommits int
 	// Incarnation is the ID that distinguishes this database from others. The default is random.
 	Incarnation string
@@ -33,12 +33,12 @@ type Backend struct {
 	// documents is keyed by kind, then name.
 	documents map[string]map[string]store.Document
 	sequence  uint64
-	// log holds all commits after floor, which is the sequence number of the last pruned commit.
-	log   []logEntry
-	floor uint64
-	// applied holds committed transactions by ID. appliedOrder has the same records, oldest first.
-	applied      map[string]applyRecord
-	appliedOrder []applyRecord
+	// log holds the commits whose sequence numbers are greater than prunedThrough.
+	log           []logEntry
+	prunedThrough uint64
+	// Committed transactions, by ID and in commit order.
+	committed   map[string]committedTxn
+	commitOrder []committedTxn
 	// wake is notified by each commit.
 	wake notify.Broadcast
 }
@@ -48,8 +48,8 @@ type logEntry struct {
 	at     time.Time
 }
 
-// applyRecord remembers a committed Apply, so that a retry is not committed again.
-type applyRecord struct {
+// committedTxn remembers a committed transaction, so that a retry is not committed again.
+type committedTxn struct {
 	id       string
 	digest   store.Digest
 	sequence uint64
@@ -69,7 +69,7 @@ func New(o Options) *Backend {
 	return &Backend{
 		options:   o,
 		documents: map[string]map[string]store.Document{},
-		applied:   map[string]applyRecord{},
+		committed: map[string]committedTxn{},
 	}
 }
 
@@ -93,8 +93,8 @@ var _ store.Store = (*Store)(nil)
 // Incarnation returns the ID that the database was given when it was created.
 func (s *Store) Incarnation() string { return s.backend.options.Incarnation }
 
-func (s *Store) Guarantee() store.Guarantee {
-	return store.Guarantee{Engine: "memory", Description: "not durable: all data is lost when the process exits"}
+func (s *Store) Durability() store.Durability {
+	return store.Durability{Engine: "memory", Description: "not durable: all data is lost when the process exits"}
 }
 
 func (s *Store) Close() error {

@@ -80,6 +80,6 @@ func TestPrune_KeepsApplyIDs(t *testing.T) {
 	}
 }
 
-func write(id string) store.Apply {
-	return store.Apply{ID: id, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: id}, Body: []byte(`1`)}}}
+func write(id string) store.Transaction {
+	return store.Transaction{ID: id, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: id}, Body: []byte(`1`)}}}
 }

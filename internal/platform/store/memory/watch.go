@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
+func (s *Store) Watch(ctx context.Context, afterSequence uint64) (store.Watcher, error) {
 	if err := s.checkOpen(ctx); err != nil {
 		return nil, err
 	}
@@ -17,25 +17,25 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.pruneLocked()
-	if from < b.floor {
-		return nil, b.prunedSequenceErrorLocked(from)
+	if afterSequence < b.prunedThrough {
+		return nil, b.prunedSequenceErrorLocked(afterSequence)
 	}
-	if from > b.sequence {
-		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", from, store.ErrFuture, b.sequence)
+	if afterSequence > b.sequence {
+		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", afterSequence, store.ErrFuture, b.sequence)
 	}
-	return &watcher{store: s, from: from, done: make(chan struct{})}, nil
+	return &watcher{store: s, lastSequence: afterSequence, done: make(chan struct{})}, nil
 }
 
-func (b *Backend) prunedSequenceErrorLocked(from uint64) error {
-	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", from, store.ErrTooOld, b.floor)
+func (b *Backend) prunedSequenceErrorLocked(afterSequence uint64) error {
+	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", afterSequence, store.ErrTooOld, b.prunedThrough)
 }
 
 type watcher struct {
-	store *Store
-	from  uint64 // the last sequence delivered
-	err   error  // once set, returned by every call to Next
-	once  sync.Once
-	done  chan struct{} // closed by Close
+	store        *Store
+	lastSequence uint64 // of the last commit delivered
+	err          error  // once set, returned by every call to Next
+	once         sync.Once
+	done         chan struct{} // closed by Close
 }
 
 func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
@@ -46,7 +46,7 @@ func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 			break
 		}
 		if wake == nil {
-			w.from = c.Sequence
+			w.lastSequence = c.Sequence
 			return c, nil
 		}
 		// The next poll determines which of these happened.
@@ -73,13 +73,13 @@ func (w *watcher) poll(ctx context.Context) (store.Commit, <-chan struct{}, erro
 	b := w.store.backend
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if w.from < b.floor {
-		return store.Commit{}, nil, b.prunedSequenceErrorLocked(w.from)
+	if w.lastSequence < b.prunedThrough {
+		return store.Commit{}, nil, b.prunedSequenceErrorLocked(w.lastSequence)
 	}
-	if w.from == b.sequence {
+	if w.lastSequence == b.sequence {
 		return store.Commit{}, b.wake.Wait(), nil
 	}
-	c := b.log[w.from-b.floor].commit
+	c := b.log[w.lastSequence-b.prunedThrough].commit
 	c.Changes = slices.Clone(c.Changes)
 	for i := range c.Changes {
 		c.Changes[i].Document = clone(c.Changes[i].Document)

@@ -107,7 +107,7 @@ type ackPrinter struct {
 	out *sync.Mutex
 }
 
-func (s ackPrinter) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (s ackPrinter) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	r, err := s.Store.Apply(ctx, a)
 	if err == nil {
 		s.out.Lock()
@@ -151,7 +151,7 @@ func contend(s *Store) error {
 				return err
 			}
 		}
-		a := store.Apply{ID: fmt.Sprintf("%s-%d-%d", os.Getenv(childName), won, d.Version)}
+		a := store.Transaction{ID: fmt.Sprintf("%s-%d-%d", os.Getenv(childName), won, d.Version)}
 		a.Writes = []store.Write{{Key: key, Expect: d.Version, Body: fmt.Append(nil, n+1)}}
 		_, err = t.Apply(ctx, a)
 		if err == nil {

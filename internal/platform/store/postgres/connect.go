@@ -26,9 +26,9 @@ type database struct {
 	options     Options
 	config      *pgxpool.Config
 	queries     queries
-	alive       context.Context // canceled when the store is closed
+	storeCtx    context.Context // canceled when the store is closed
 	incarnation string          // the store's unique ID; empty until the schema has been read
-	guarantee   atomic.Pointer[store.Guarantee]
+	durability  atomic.Pointer[store.Durability]
 	warned      atomic.Bool // the server sent a warning during the current commit
 }
 
@@ -45,7 +45,7 @@ func parseConfig(o Options) (*pgxpool.Config, error) {
 	}
 	c := p.ConnConfig
 	c.ConnectTimeout = o.timeouts.connect
-	p.MaxConns, p.MinConns, p.MinIdleConns = poolSize, 0, 0
+	p.MaxConns, p.MinConns, p.MinIdleConns = readPoolSize, 0, 0
 	if _, set := c.RuntimeParams["application_name"]; !set {
 		c.RuntimeParams["application_name"] = "fairlead"
 	}
@@ -68,11 +68,13 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 			db.warned.Store(true)
 		}
 	}
-	forbidCancel := restrictDialing(&c.Config)
+	forbidCancel := makeDialingRevocable(&c.Config)
 	conn, err := pgx.ConnectConfig(ctx, c)
 	if err != nil {
 		return nil, err
 	}
+	// The driver dials again to cancel the query of an abandoned connection. That could interrupt a
+	// COMMIT that is waiting for its synchronous standby.
 	forbidCancel()
 	if err := db.prepareSession(ctx, conn); err != nil {
 		return nil, errors.Join(err, closeNow(conn))
@@ -80,10 +82,8 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// restrictDialing returns a function that disables further dialing with c. When the driver abandons a
-// connection it dials again to cancel the running query, which could interrupt a COMMIT that is
-// waiting for its synchronous standby.
-func restrictDialing(c *pgconn.Config) (forbid func()) {
+// makeDialingRevocable wraps c's dialer and returns a function that makes all later dials fail.
+func makeDialingRevocable(c *pgconn.Config) (revoke func()) {
 	var forbidden atomic.Bool
 	dial := c.DialFunc
 	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -114,11 +114,11 @@ func (db *database) prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	if db.incarnation == "" {
 		return nil
 	}
-	h, err := db.readHead(ctx, conn)
+	meta, err := db.readMetadata(ctx, conn)
 	if err != nil {
 		return err
 	}
-	return db.checkHead(h)
+	return db.checkMetadata(meta)
 }
 
 // configureSession sets durability, timeout and planner options. The timeouts let the server abort a
@@ -159,7 +159,7 @@ func serverVersion(conn *pgx.Conn) int {
 	return major*10000 + minor
 }
 
-// checkSettings verifies the server's settings and records the resulting durability guarantee.
+// checkSettings rejects an unsupported server version or configuration, and updates db.durability.
 func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	var commit, standbys, fsync, encoding, number string
 	err := conn.QueryRow(ctx, `SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
@@ -178,7 +178,7 @@ func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	case commit != "on" && commit != "remote_apply":
 		return fmt.Errorf("commits would not be durable: synchronous_commit is %s and cannot be set to on", commit)
 	}
-	db.guarantee.Store(&store.Guarantee{Engine: "postgres", Description: describeDurability(standbys, fsync)})
+	db.durability.Store(&store.Durability{Engine: "postgres", Description: describeDurability(standbys, fsync)})
 	return nil
 }
 
@@ -193,7 +193,7 @@ func describeDurability(synchronousStandbyNames, fsync string) string {
 	return "survives a crash and power loss, but not the loss of the server's disk: no synchronous standby is configured"
 }
 
-// closeNow closes a connection without waiting for the server.
+// closeNow closes a connection, waiting at most a second for a graceful shutdown.
 func closeNow(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -213,4 +213,4 @@ func (db *database) location() string {
 	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, db.options.Schema)
 }
 
-func (db *database) isClosed() bool { return db.alive.Err() != nil }
+func (db *database) isClosed() bool { return db.storeCtx.Err() != nil }

@@ -45,11 +45,10 @@ func classifyError(err error) error {
 	return err
 }
 
-// isDataError reports whether the server rejected the content of an Apply, such as JSON that is
-// nested too deeply.
+// isDataError reports whether the server rejected the data itself, such as too deeply nested JSON.
 func isDataError(err error) bool {
 	class := sqlState(err)
-	return isRejected(err) && (strings.HasPrefix(class, "22") || strings.HasPrefix(class, "54"))
+	return isStatementRejected(err) && (strings.HasPrefix(class, "22") || strings.HasPrefix(class, "54"))
 }
 
 // isConnError reports whether a read may have failed because of its connection, so that a new
@@ -60,12 +59,12 @@ func isConnError(err error) bool {
 			return false
 		}
 	}
-	return !isRejected(err)
+	return !isStatementRejected(err)
 }
 
-// isRejected reports whether the server returned a non-fatal error, which means that the statement
+// isStatementRejected reports whether the server returned a non-fatal error, which means that the statement
 // had no effect and the connection is still usable.
-func isRejected(err error) bool {
+func isStatementRejected(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR"
 }

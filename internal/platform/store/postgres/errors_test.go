@@ -41,7 +41,7 @@ func checkReadOnly(t *testing.T, s *Store) {
 	if r := mustSucceed(t, applyAsync(testContext(t), s, putRequest("a"))); !r.Repeated {
 		t.Fatalf("a repeated Apply: %+v", r)
 	}
-	if a := <-applyAsync(testContext(t), s, store.Apply{ID: "x", Writes: putRequest("a").Writes}); store.AsConflict(a.err) == nil {
+	if a := <-applyAsync(testContext(t), s, store.Transaction{ID: "x", Writes: putRequest("a").Writes}); store.AsConflict(a.err) == nil {
 		t.Fatalf("a conflict: %v", a.err)
 	}
 	if list, _, err := s.List(testContext(t), store.Query{}); err != nil || len(list) != 1 {
@@ -180,7 +180,7 @@ func TestOpen_ForcesSynchronousCommit(t *testing.T) {
 	if err := s.writer.conn.QueryRow(testContext(t), "SHOW synchronous_commit").Scan(&setting); err != nil || setting != "on" {
 		t.Fatalf("got %q, %v", setting, err)
 	}
-	if d := s.Guarantee().Description; !strings.Contains(d, "not the loss of the server's disk") {
+	if d := s.Durability().Description; !strings.Contains(d, "not the loss of the server's disk") {
 		t.Fatal(d)
 	}
 	// A setting that is weakened later is detected.
@@ -192,7 +192,7 @@ func TestOpen_ForcesSynchronousCommit(t *testing.T) {
 
 func TestGuarantee_ReportsDisabledFsync(t *testing.T) {
 	server := postgrestest.Start(t, "fsync=off")
-	if d := mustOpen(t, Options{URL: server.URL}).Guarantee().Description; !strings.Contains(d, "does not survive power loss") {
+	if d := mustOpen(t, Options{URL: server.URL}).Durability().Description; !strings.Contains(d, "does not survive power loss") {
 		t.Fatal(d)
 	}
 }

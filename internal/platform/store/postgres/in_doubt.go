@@ -12,51 +12,47 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// resolveInDoubt finds out whether batch was committed after the reply to its COMMIT was lost, and
-// answers its requests. It reconnects, takes the write lock to wait for the old transaction, and
-// looks up the requests' IDs. It then commits a write to ensure that the rows it read are durable and
-// replicated. If any step fails, the requests get store.ErrUnknown.
-func (w *writer) resolveInDoubt(batch []*queue.Request, lost *inDoubtError) {
-	w.db.options.Log.Warn("a commit was not acknowledged; checking whether it succeeded", "store", w.db.location(), "applies", len(batch), "error", lost.cause)
+// resolveInDoubt finds out whether an unacknowledged COMMIT succeeded, and completes the batch's
+// requests accordingly. If it cannot find out, the requests fail with store.ErrUnknown.
+func (w *writer) resolveInDoubt(batch []*queue.Request, commitErr *inDoubtError) {
+	w.db.options.Log.Warn("a commit was not acknowledged; checking whether it succeeded", "store", w.db.location(), "applies", len(batch), "error", commitErr.cause)
 	ctx, cancel := context.WithTimeout(context.Background(), w.db.options.timeouts.resolve)
 	defer cancel()
-	found, err := w.lookupWithRetry(ctx, batch)
+	found, err := w.findCommittedWithRetry(ctx, batch)
 	if err != nil {
 		w.db.options.Log.Error("cannot determine whether a commit succeeded", "store", w.db.location(), "error", err)
 	}
-	committed := lost.committed(found)
+	committed := commitErr.wasCommitted(found)
 	for i, r := range batch {
-		switch d, applied := found[r.Apply.ID]; {
+		switch d, applied := found[r.Txn.ID]; {
 		case err != nil:
-			w.inDoubt.Add(r.Apply.ID)
-			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w (recovery failed: %w)", r.Apply.ID, store.ErrUnknown, lost.cause, err))
+			w.inDoubt.Add(r.Txn.ID)
+			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w (recovery failed: %w)", r.Txn.ID, store.ErrUnknown, commitErr.cause, err))
 		case committed:
-			r.Complete(lost.responses[i].result, lost.responses[i].err)
+			r.Complete(commitErr.responses[i].result, commitErr.responses[i].err)
 		case applied:
-			r.Complete(d.replay(r))
+			r.Complete(d.resultForRetry(r))
 		default:
-			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Apply.ID, errNothingWritten, classifyError(lost.cause)))
+			r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Txn.ID, errNothingWritten, classifyError(commitErr.cause)))
 		}
 	}
 }
 
-// committed reports whether the unacknowledged COMMIT took effect. found holds the committed requests
-// that were read back from the database, by apply ID.
-func (e *inDoubtError) committed(found map[string]applyRecord) bool {
+// wasCommitted reports whether the COMMIT took effect, given the transactions in the database.
+func (e *inDoubtError) wasCommitted(storedByID map[string]committedTxn) bool {
 	for _, c := range e.commits {
-		if found[c.ApplyID].sequence == c.Sequence {
+		if storedByID[c.TransactionID].sequence == c.Sequence {
 			return true
 		}
 	}
 	return false
 }
 
-// lookupWithRetry asks the database which requests of the batch were committed. It retries until it
-// succeeds, ctx is done or the store is closed.
-func (w *writer) lookupWithRetry(ctx context.Context, batch []*queue.Request) (map[string]applyRecord, error) {
+// findCommittedWithRetry calls findCommitted until it succeeds, ctx is done or the store is closed.
+func (w *writer) findCommittedWithRetry(ctx context.Context, batch []*queue.Request) (map[string]committedTxn, error) {
 	backoff := newBackoff()
 	for {
-		found, err := w.lookup(ctx, batch)
+		found, err := w.findCommitted(ctx, batch)
 		if err == nil {
 			return found, nil
 		}
@@ -67,19 +63,19 @@ func (w *writer) lookupWithRetry(ctx context.Context, batch []*queue.Request) (m
 	}
 }
 
-// lookup reconnects and returns the requests in batch that the database has committed, by ID.
-func (w *writer) lookup(ctx context.Context, batch []*queue.Request) (map[string]applyRecord, error) {
+// findCommitted reconnects and returns the batch's committed transactions, keyed by ID.
+func (w *writer) findCommitted(ctx context.Context, batch []*queue.Request) (map[string]committedTxn, error) {
 	conn, err := w.db.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	w.conn = conn
-	q, t := &w.db.queries, newTransaction(batch)
+	q, t := &w.db.queries, newBatchTx(batch)
 	var b pgx.Batch
 	b.Queue(q.begin)
-	b.Queue(q.lock, q.lockKey)
-	b.Queue(q.applied, t.encodedApplyIDs()).Query(t.scanApplyRecords)
-	b.Queue(q.countRecovery)
+	b.Queue(q.lock, q.writeLockKey) // waits for the unacknowledged transaction to end
+	b.Queue(q.findCommitted, t.escapedTxnIDs()).Query(t.scanCommittedTxns)
+	b.Queue(q.incrementRecoveries) // committing a write makes the rows just read durable and replicated
 	b.Queue("COMMIT").Exec(checkCommitted)
 	w.db.warned.Store(false)
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
@@ -88,7 +84,7 @@ func (w *writer) lookup(ctx context.Context, batch []*queue.Request) (map[string
 	if w.db.warned.Swap(false) {
 		return nil, errUnreplicated
 	}
-	return t.applied, nil
+	return t.committed, nil
 }
 
 func newBackoff() retry.Backoff {

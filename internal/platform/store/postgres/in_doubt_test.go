@@ -29,7 +29,7 @@ type cutTest struct {
 	direct *Store // bypasses the proxy
 	s      *Store
 	tried  int
-	sizes  postgrestest.Cut // bytes transferred by an uninterrupted Apply
+	sizes  postgrestest.Cutoff // bytes transferred by an uninterrupted Apply
 }
 
 func newCutTest(t *testing.T, resolveTimeout time.Duration) *cutTest {
@@ -42,11 +42,12 @@ func newCutTest(t *testing.T, resolveTimeout time.Duration) *cutTest {
 	// Warm up: statement preparation, pruning and the log tailer's startup all add traffic.
 	eventually(t, "three consecutive writes transfer the same number of bytes", func() bool {
 		for again := range 3 {
-			c.proxy.Arm(postgrestest.Cut{FromClient: -1, FromServer: -1})
+			c.proxy.ScheduleCutoff(postgrestest.Cutoff{FromClient: -1, FromServer: -1})
 			if _, err := c.applyNext(); err != nil {
 				t.Fatal(err)
 			}
-			passed := c.proxy.Forwarded()
+			var passed postgrestest.Cutoff
+			passed.FromClient, passed.FromServer = c.proxy.ForwardedBytes()
 			if again > 0 && passed != c.sizes {
 				return false
 			}
@@ -58,14 +59,14 @@ func newCutTest(t *testing.T, resolveTimeout time.Duration) *cutTest {
 }
 
 // applyNext writes a new document.
-func (c *cutTest) applyNext() (store.Apply, error) {
+func (c *cutTest) applyNext() (store.Transaction, error) {
 	c.tried++
 	a := putRequest(fmt.Sprintf("cut%04d", c.tried))
 	_, err := c.s.Apply(testContext(c), a)
 	return a, err
 }
 
-func (c *cutTest) exists(a store.Apply) bool {
+func (c *cutTest) exists(a store.Transaction) bool {
 	_, err := c.direct.Get(testContext(c), a.Writes[0].Key)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		c.Fatal(err)
@@ -92,15 +93,15 @@ func TestApply_ResolvesCommitCutAtAnyOffset(t *testing.T) {
 	outcomes := map[string]int{}
 	for direction, size := range map[bool]int{true: c.sizes.FromClient, false: c.sizes.FromServer} {
 		for _, at := range cutOffsets(size) {
-			cut := postgrestest.Cut{FromClient: -1, FromServer: at}
+			cut := postgrestest.Cutoff{FromClient: -1, FromServer: at}
 			if direction {
-				cut = postgrestest.Cut{FromClient: at, FromServer: -1}
+				cut = postgrestest.Cutoff{FromClient: at, FromServer: -1}
 			}
 			// Prepare the statements on the new connection first.
 			if _, err := c.applyNext(); err != nil {
 				t.Fatal(err)
 			}
-			c.proxy.Arm(cut)
+			c.proxy.ScheduleCutoff(cut)
 			a, err := c.applyNext()
 			exists := c.exists(a)
 			switch {
@@ -133,7 +134,7 @@ func TestApply_UnknownDuringOutageUntilRetried(t *testing.T) {
 	c := newCutTest(t, 50*time.Millisecond)
 	outcomes := map[string]int{}
 	for i, at := range append(cutOffsets(c.sizes.FromServer), cutOffsets(c.sizes.FromClient)...) {
-		cut := postgrestest.Cut{FromClient: -1, FromServer: at, Refuse: true}
+		cut := postgrestest.Cutoff{FromClient: -1, FromServer: at, Refuse: true}
 		if i >= len(cutOffsets(c.sizes.FromServer)) {
 			cut.FromClient, cut.FromServer = at, -1
 		}
@@ -151,11 +152,11 @@ func TestApply_UnknownDuringOutageUntilRetried(t *testing.T) {
 
 // applyDuringOutage sends one request at the start of, during and after an outage, and describes the
 // first attempt's outcome.
-func (c *cutTest) applyDuringOutage(cut postgrestest.Cut) string {
+func (c *cutTest) applyDuringOutage(cut postgrestest.Cutoff) string {
 	if _, err := c.applyNext(); err != nil { // statements are prepared again after each cut
 		c.Fatal(err)
 	}
-	c.proxy.Arm(cut)
+	c.proxy.ScheduleCutoff(cut)
 	a, err := c.applyNext()
 	first := err
 	unknown := errors.Is(err, store.ErrUnknown)
@@ -165,7 +166,7 @@ func (c *cutTest) applyDuringOutage(cut postgrestest.Cut) string {
 			c.Fatalf("%+v: first attempt unknown = %t, but retry during the outage = %v", cut, unknown, err)
 		}
 	}
-	c.proxy.Allow()
+	c.proxy.ClearFaults()
 	r, err := c.s.Apply(testContext(c), a)
 	if err != nil {
 		c.Fatalf("%+v: %v", cut, err)
@@ -262,7 +263,7 @@ func TestApply_CancelIsUnknownOnlyDuringCommit(t *testing.T) {
 	if a := <-applyAsync(testContext(t), h.s, putRequest("waits")); a.err == nil || errors.Is(a.err, store.ErrUnknown) {
 		t.Fatalf("retry of the queued write = %v, want a definite failure", a.err)
 	}
-	proxy.Allow()
+	proxy.ClearFaults()
 	if r := mustSucceed(t, applyAsync(testContext(t), h.s, putRequest("hangs"))); !r.Repeated {
 		t.Fatalf("got %+v", r)
 	}
@@ -277,7 +278,7 @@ func TestApply_WaitsForSynchronousStandby(t *testing.T) {
 	o.faults.skipNotify = false
 	o.timeouts = timeouts{poll: 20 * time.Millisecond, resolve: 300 * time.Millisecond, lock: time.Minute}
 	s := mustOpen(t, o)
-	if d := s.Guarantee().Description; !strings.Contains(d, "no synchronous standby") {
+	if d := s.Durability().Description; !strings.Contains(d, "no synchronous standby") {
 		t.Fatal(d)
 	}
 	conn := rawConn(t, server.URL)
@@ -287,11 +288,11 @@ func TestApply_WaitsForSynchronousStandby(t *testing.T) {
 	}
 	standbys("nowhere")
 	eventually(t, "the guarantee names the standby", func() bool {
-		return strings.Contains(s.Guarantee().Description, "waits for a synchronous standby (nowhere)")
+		return strings.Contains(s.Durability().Description, "waits for a synchronous standby (nowhere)")
 	})
 	waiting := `SELECT coalesce(max(pid), 0) FROM pg_stat_activity WHERE wait_event = 'SyncRep'`
 	var first <-chan applyResult
-	var a store.Apply
+	var a store.Transaction
 	// PostgreSQL applies the setting asynchronously, so write until a commit blocks.
 	for n := 0; count(t, conn, waiting) == 0; n++ {
 		a = putRequest(fmt.Sprint("a", n))

@@ -72,14 +72,14 @@ func TestApply_FullDiskWritesNothing(t *testing.T) {
 		if r := mustSucceed(t, applyAsync(testContext(t), s, putRequest("first"))); !r.Repeated {
 			t.Fatalf("a repeated Apply on a full disk: %+v", r)
 		}
-		if a := <-applyAsync(testContext(t), s, store.Apply{ID: "conflicting", Writes: putRequest("first").Writes}); store.AsConflict(a.err) == nil {
+		if a := <-applyAsync(testContext(t), s, store.Transaction{ID: "conflicting", Writes: putRequest("first").Writes}); store.AsConflict(a.err) == nil {
 			t.Fatalf("a conflict on a full disk: %v", a.err)
 		}
 	})
 }
 
 // fillUp writes large documents until the disk is full, and returns the request that failed.
-func fillUp(t *testing.T, s *Store) store.Apply {
+func fillUp(t *testing.T, s *Store) store.Transaction {
 	for i := range 100 {
 		a := putRequest(fmt.Sprintf("large%02d", i))
 		var text strings.Builder
@@ -97,5 +97,5 @@ func fillUp(t *testing.T, s *Store) store.Apply {
 		return a
 	}
 	t.Fatal("the disk is not full")
-	return store.Apply{}
+	return store.Transaction{}
 }

@@ -19,7 +19,7 @@ type applyResult struct {
 	err    error
 }
 
-func applyAsync(ctx context.Context, s store.Store, a store.Apply) <-chan applyResult {
+func applyAsync(ctx context.Context, s store.Store, a store.Transaction) <-chan applyResult {
 	c := make(chan applyResult, 1)
 	go func() {
 		r, err := s.Apply(ctx, a)
@@ -56,7 +56,7 @@ func nextID(t *testing.T, w store.Watcher) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c.ApplyID
+	return c.TransactionID
 }
 
 func mustWatch(t *testing.T, s store.Store, from uint64) store.Watcher {
@@ -156,7 +156,7 @@ func TestWatch_PollsAfterLostNotification(t *testing.T) {
 
 // mirrorWatcher applies watched commits to a mirror.
 type mirrorWatcher struct {
-	mirror *storetest.Mirror
+	mirror *storetest.Replica
 	seen   map[string]uint64 // sequence numbers, keyed by Apply ID
 }
 
@@ -175,7 +175,7 @@ func (f *mirrorWatcher) watchWithRestarts(ctx context.Context, s store.Store, la
 			}
 			c, err := w.Next(ctx)
 			if err == nil {
-				f.seen[c.ApplyID] = c.Sequence
+				f.seen[c.TransactionID] = c.Sequence
 				err = f.mirror.Add(c)
 			}
 			if err != nil {

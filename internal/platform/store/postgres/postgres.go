@@ -31,8 +31,8 @@ type Options struct {
 	Schema string
 	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
 	Retention time.Duration
-	// LogRows limits the document changes kept for watchers, but not transaction IDs. Default 500,000.
-	LogRows int64
+	// MaxLogRows limits how many document changes are kept for watchers. The default is 500,000.
+	MaxLogRows int64
 	// Now is the clock for retention. The default is the server's clock, which all processes share.
 	Now func() time.Time
 	// Log receives connection failures and recoveries.
@@ -63,7 +63,7 @@ type faults struct {
 func (o Options) withDefaults() Options {
 	o.Schema = cmp.Or(o.Schema, "fairlead")
 	o.Retention = cmp.Or(o.Retention, store.Retention)
-	o.LogRows = cmp.Or(o.LogRows, 500_000)
+	o.MaxLogRows = cmp.Or(o.MaxLogRows, 500_000)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	o.timeouts = o.timeouts.withDefaults()
 	return o
@@ -80,9 +80,8 @@ func (l timeouts) withDefaults() timeouts {
 	return l
 }
 
-// poolSize is the number of connections for Get, List and lagging watchers. The goroutines that write
-// commits and follow the commit log each have their own connection.
-const poolSize = 4
+// readPoolSize is the number of connections shared by Get, List and lagging watchers.
+const readPoolSize = 4
 
 // Store is a store.Store backed by PostgreSQL.
 type Store struct {
@@ -109,7 +108,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	db := &database{options: o, config: config, queries: queriesFor(o.Schema)}
 	s := &Store{db: db, queue: queue.New("the PostgreSQL server")}
-	db.alive, s.cancel = context.WithCancel(context.Background())
+	db.storeCtx, s.cancel = context.WithCancel(context.Background())
 	if err := s.start(ctx); err != nil {
 		s.cancel()
 		return nil, fmt.Errorf("cannot open the store %s: %w", db.location(), classifyError(err))
@@ -122,10 +121,10 @@ func (s *Store) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h, err := s.db.prepareSchema(ctx, conn)
+	meta, err := s.db.prepareSchema(ctx, conn)
 	if err == nil {
-		s.db.incarnation = h.incarnation
-		s.feed = feed.New(s.db.alive, h.sequence, feed.Log{Bounds: s.logBounds, Read: s.awaitLog})
+		s.db.incarnation = meta.incarnation
+		s.feed = feed.New(s.db.storeCtx, meta.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLogWithRetry})
 		s.pool, err = s.db.newPool(ctx)
 	}
 	if err != nil {
@@ -140,8 +139,8 @@ func (s *Store) start(ctx context.Context) error {
 // Incarnation returns the random ID that the store was given when it was created.
 func (s *Store) Incarnation() string { return s.db.incarnation }
 
-// Guarantee returns the durability implied by the server's settings when they were last checked.
-func (s *Store) Guarantee() store.Guarantee { return *s.db.guarantee.Load() }
+// Durability describes which failures the data survives under the server's last known settings.
+func (s *Store) Durability() store.Durability { return *s.db.durability.Load() }
 
 // Close waits for any commit in progress and closes all connections.
 func (s *Store) Close() error {
@@ -154,9 +153,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Apply commits the transaction a. It returns store.ErrUnknown only if ctx is done during the commit,
-// or if the connection fails during the commit and the outcome cannot be looked up. It ignores
-// a.Essential, because this store keeps no disk space in reserve for essential writes.
-func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
-	return s.queue.Apply(ctx, a)
+// Apply commits txn. It returns store.ErrUnknown if cancellation or a connection failure leaves the
+// commit unconfirmed. It ignores txn.Essential, because this store reserves no disk space.
+func (s *Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	return s.queue.Apply(ctx, txn)
 }

@@ -131,9 +131,9 @@ func count(t testing.TB, conn *pgx.Conn, query string, args ...any) int {
 	return n
 }
 
-// putRequest returns an Apply that creates the named document.
-func putRequest(name string) store.Apply {
-	return store.Apply{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
+// putRequest returns a transaction that creates the named document.
+func putRequest(name string) store.Transaction {
+	return store.Transaction{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
 }
 
 func TestStore_Conformance(t *testing.T) {

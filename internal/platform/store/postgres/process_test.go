@@ -23,7 +23,7 @@ func TestApply_ExactlyOnceDespiteKilledWriters(t *testing.T) {
 	watchers := make([]*mirrorWatcher, 3)
 	stores := make([]*Store, len(watchers))
 	for i := range watchers {
-		watchers[i] = &mirrorWatcher{mirror: storetest.NewMirror(), seen: map[string]uint64{}}
+		watchers[i] = &mirrorWatcher{mirror: storetest.NewReplica(), seen: map[string]uint64{}}
 		stores[i] = mustOpen(t, o)
 		wg.Go(func() {
 			if err := watchers[i].watchWithRestarts(testContext(t), stores[i], last.Load); err != nil {

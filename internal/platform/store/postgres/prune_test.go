@@ -27,7 +27,7 @@ func (c *clock) advance(d time.Duration) { c.milliseconds.Add(d.Milliseconds()) 
 func TestPrune_BoundsRowsAndKeepsApplyIDs(t *testing.T) {
 	o := newOptions(t)
 	clock := newClock()
-	o.LogRows, o.Now = 50, clock.now
+	o.MaxLogRows, o.Now = 50, clock.now
 	s := mustOpen(t, o)
 	first := mustSucceed(t, applyAsync(testContext(t), s, putRequest("a000")))
 	for i := 1; i < 200; i++ {
@@ -77,7 +77,7 @@ func TestPrune_DeletesExpiredCommitsInBatches(t *testing.T) {
 	if n := count(t, conn, "SELECT count(*) FROM "+o.Schema+".documents"); n != 2 {
 		t.Fatalf("%d documents", n)
 	}
-	if r := mustSucceed(t, applyAsync(testContext(t), other, store.Apply{ID: "old", Writes: putRequest("again").Writes})); r.Repeated {
+	if r := mustSucceed(t, applyAsync(testContext(t), other, store.Transaction{ID: "old", Writes: putRequest("again").Writes})); r.Repeated {
 		t.Fatal("an expired Apply ID was not pruned")
 	}
 }

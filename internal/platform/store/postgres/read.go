@@ -27,7 +27,7 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 	}
 	bounded, cancel := context.WithTimeout(ctx, s.db.options.timeouts.read)
 	defer cancel()
-	defer context.AfterFunc(s.db.alive, cancel)()
+	defer context.AfterFunc(s.db.storeCtx, cancel)()
 	err := read(bounded)
 	if err != nil && isConnError(err) && bounded.Err() == nil {
 		s.pool.Reset()
@@ -50,7 +50,7 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
 	}
 	err := s.runRead(ctx, func(ctx context.Context) error {
-		return s.pool.QueryRow(ctx, s.db.queries.get, key.Kind, key.Name).Scan(&d.Version, &d.Body)
+		return s.pool.QueryRow(ctx, s.db.queries.getDocument, key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	})
 	if errors.Is(err, pgx.ErrNoRows) {
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
@@ -61,7 +61,7 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
@@ -77,7 +77,7 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, sequence, nil
 }
 
-func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, _ error) {
+func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document, commitSequence uint64, _ error) {
 	kind, from, to := q.Range()
 	query, args := s.db.queries.list, []any{kind, from, to, q.Limit}
 	if q.Kind == "" {
@@ -93,12 +93,12 @@ func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document,
 		var k, name pgtype.Text
 		var version pgtype.Int8
 		var body []byte
-		if err := rows.Scan(&sequence, &k, &name, &version, &body); err != nil {
+		if err := rows.Scan(&commitSequence, &k, &name, &version, &body); err != nil {
 			return nil, 0, err
 		}
 		if version.Valid {
 			list = append(list, store.Document{Key: store.Key{Kind: k.String, Name: name.String}, Version: uint64(version.Int64), Body: body})
 		}
 	}
-	return list, sequence, rows.Err()
+	return list, commitSequence, rows.Err()
 }

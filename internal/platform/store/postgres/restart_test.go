@@ -36,7 +36,7 @@ func (s retryingStore) Get(ctx context.Context, key store.Key) (store.Document, 
 	}
 }
 
-func (s retryingStore) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (s retryingStore) Apply(ctx context.Context, a store.Transaction) (store.Result, error) {
 	inDoubt := false
 	for {
 		r, err := s.Store.Apply(ctx, a)
@@ -61,7 +61,7 @@ func TestStore_SurvivesServerRestartsAndCrashes(t *testing.T) {
 	watchers := make([]*mirrorWatcher, 4)
 	one, two := mustOpen(t, o), mustOpen(t, o)
 	for i := range watchers {
-		watchers[i] = &mirrorWatcher{mirror: storetest.NewMirror(), seen: map[string]uint64{}}
+		watchers[i] = &mirrorWatcher{mirror: storetest.NewReplica(), seen: map[string]uint64{}}
 		wg.Go(func() {
 			if err := watchers[i].watch(testContext(t), []*Store{one, two}[i%2], last.Load); err != nil {
 				t.Errorf("watcher: %v", err)

@@ -12,49 +12,49 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 )
 
-// head is the store's metadata, from the single row of the head table.
-type head struct {
-	version     int    // data format version
-	incarnation string // random ID assigned when the store was created
-	sequence    uint64 // sequence number of the newest commit
+// metadata describes the store as a whole. It is the single row of the SQL table named "head".
+type metadata struct {
+	formatVersion int
+	incarnation   string // random ID assigned when the store was created
+	sequence      uint64 // sequence number of the newest commit
 }
 
-func (db *database) readHead(ctx context.Context, conn *pgx.Conn) (head, error) {
-	var h head
-	err := conn.QueryRow(ctx, db.queries.head).Scan(&h.version, &h.incarnation, &h.sequence)
+func (db *database) readMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
+	var meta metadata
+	err := conn.QueryRow(ctx, db.queries.getMetadata).Scan(&meta.formatVersion, &meta.incarnation, &meta.sequence)
 	if err != nil {
-		return h, fmt.Errorf("cannot read the metadata of schema %s: %w", db.queries.schema, err)
+		return meta, fmt.Errorf("cannot read the metadata of schema %s: %w", db.queries.schema, err)
 	}
-	return h, nil
+	return meta, nil
 }
 
-// checkHead fails if metadata h has an unsupported format or shows that the database was replaced.
-func (db *database) checkHead(h head) error {
-	if err := dataformat.Check(h.version); err != nil {
+// checkMetadata fails if the data format is unsupported or the database was replaced since Open.
+func (db *database) checkMetadata(meta metadata) error {
+	if err := dataformat.Check(meta.formatVersion); err != nil {
 		return err
 	}
-	if db.incarnation != "" && h.incarnation != db.incarnation {
-		return fmt.Errorf("the database was replaced (new ID %s): restart the control plane to use it", h.incarnation)
+	if db.incarnation != "" && meta.incarnation != db.incarnation {
+		return fmt.Errorf("the database was replaced (new ID %s): restart the control plane to use it", meta.incarnation)
 	}
 	return nil
 }
 
 // prepareSchema creates the schema if necessary and returns its metadata.
-func (db *database) prepareSchema(ctx context.Context, conn *pgx.Conn) (head, error) {
+func (db *database) prepareSchema(ctx context.Context, conn *pgx.Conn) (metadata, error) {
 	initialized, err := db.isInitialized(ctx, conn)
 	if err != nil {
-		return head{}, err
+		return metadata{}, err
 	}
 	if !initialized {
 		if err := db.createSchema(ctx, conn); err != nil {
-			return head{}, fmt.Errorf("cannot create the schema: %w", err)
+			return metadata{}, fmt.Errorf("cannot create the schema: %w", err)
 		}
 	}
-	h, err := db.readHead(ctx, conn)
+	meta, err := db.readMetadata(ctx, conn)
 	if err != nil {
-		return h, err
+		return meta, err
 	}
-	return h, db.checkHead(h)
+	return meta, db.checkMetadata(meta)
 }
 
 // isInitialized reports whether the schema contains a store. It fails if the schema contains only
@@ -100,12 +100,12 @@ func (db *database) createSchema(ctx context.Context, conn *pgx.Conn) (err error
 			return err
 		}
 	}
-	if _, err := tx.Exec(ctx, db.queries.tables); err != nil {
+	if _, err := tx.Exec(ctx, db.queries.createTables); err != nil {
 		return err
 	}
 	var b [16]byte
 	rand.Read(b[:]) // never fails
-	if _, err := tx.Exec(ctx, db.queries.initHead, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
+	if _, err := tx.Exec(ctx, db.queries.insertMetadata, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
 		return err
 	}
 	return tx.Commit(ctx)

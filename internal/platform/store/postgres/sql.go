@@ -43,18 +43,18 @@ CREATE TABLE {s}.changes (
 
 // queries holds the SQL statements for one schema. See the templates method for their text.
 type queries struct {
-	schema                                      string
-	tables, initHead, head                      string
-	get, list, listAll, bounds, log             string
-	sequences, applied, versions, bodies        string
-	commits, changes, remove, put, advance      string
-	expired, excess, pruneChanges, pruneCommits string
-	raiseFloor, countRecovery                   string
+	schema                                                            string
+	createTables, insertMetadata, getMetadata                         string
+	getDocument, list, listAll, getLogBounds, readLog                 string
+	allocateSequences, findCommitted, getVersions, getBodies          string
+	insertCommits, insertChanges, deleteDocuments, putDocuments       string
+	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
+	setNewestSequence, setPrunedThrough, incrementRecoveries          string
 
-	channel              string // for commit notifications
-	lockKey, pruneKey    int64  // advisory lock keys for writing and pruning
-	schemaLockKey        int64
-	begin, lock, tryLock string
+	channel                    string // for commit notifications
+	writeLockKey, pruneLockKey int64  // advisory lock keys
+	schemaLockKey              int64
+	begin, lock, tryLock       string
 }
 
 func queriesFor(schema string) queries {
@@ -64,8 +64,8 @@ func queriesFor(schema string) queries {
 	q := queries{
 		schema:        schema,
 		channel:       "fairlead_" + schema,
-		lockKey:       lockKey(schema, "commit"),
-		pruneKey:      lockKey(schema, "prune"),
+		writeLockKey:  lockKey(schema, "commit"),
+		pruneLockKey:  lockKey(schema, "prune"),
 		schemaLockKey: lockKey(schema, "schema"),
 		begin:         `BEGIN ISOLATION LEVEL READ COMMITTED`,
 		lock:          `SELECT pg_advisory_xact_lock($1)`,
@@ -80,59 +80,59 @@ func queriesFor(schema string) queries {
 // templates maps each statement field to its SQL template.
 func (q *queries) templates() map[*string]string {
 	return map[*string]string{
-		&q.tables:   schemaTables,
-		&q.initHead: `INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`,
-		&q.head:     `SELECT schema_version, incarnation, sequence FROM {s}.head`,
+		&q.createTables:   schemaTables,
+		&q.insertMetadata: `INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`,
+		&q.getMetadata:    `SELECT schema_version, incarnation, sequence FROM {s}.head`,
 
 		// Each read is a single statement, so that it sees a consistent snapshot.
-		&q.get: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
+		&q.getDocument: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
 		&q.list: `SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN (SELECT * FROM {s}.documents
 				WHERE kind = $1 AND name >= $2 AND name < $3 ORDER BY name LIMIT nullif($4::bigint, 0)
 			) d ON true ORDER BY d.name`,
 		&q.listAll: `SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN {s}.documents d ON true ORDER BY d.kind, d.name`,
-		&q.bounds: `SELECT sequence, floor FROM {s}.head`,
-		&q.log: `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
+		&q.getLogBounds: `SELECT sequence, floor FROM {s}.head`,
+		&q.readLog: `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
 			FROM {s}.head h
 			LEFT JOIN (SELECT sequence, apply_id FROM {s}.commits WHERE sequence > $1 ORDER BY sequence LIMIT $2) c ON true
 			LEFT JOIN {s}.changes x ON x.sequence = c.sequence
 			ORDER BY c.sequence, x.position`,
 
 		// On a read-only server this returns no rows instead of failing.
-		&q.sequences: `SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
+		&q.allocateSequences: `SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
 			WHERE current_setting('transaction_read_only') = 'off'`,
-		&q.applied: `SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`,
-		&q.versions: `SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
+		&q.findCommitted: `SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`,
+		&q.getVersions: `SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
 			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
-		&q.bodies: `SELECT d.kind, d.name, d.body FROM unnest($1::text[], $2::text[]) AS k(kind, name)
+		&q.getBodies: `SELECT d.kind, d.name, d.body FROM unnest($1::text[], $2::text[]) AS k(kind, name)
 			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
-		&q.commits: `INSERT INTO {s}.commits (sequence, apply_id, digest, at)
+		&q.insertCommits: `INSERT INTO {s}.commits (sequence, apply_id, digest, at)
 			SELECT n.sequence, n.apply_id, n.digest, coalesce($4::timestamptz, clock_timestamp())
 			FROM unnest($1::bigint[], $2::text[], $3::bytea[]) AS n(sequence, apply_id, digest)`,
-		&q.changes: `INSERT INTO {s}.changes (sequence, position, kind, name, body)
+		&q.insertChanges: `INSERT INTO {s}.changes (sequence, position, kind, name, body)
 			SELECT n.sequence, n.position, n.kind, n.name, n.body::json
 			FROM unnest($1::bigint[], $2::integer[], $3::text[], $4::text[], $5::text[]) AS n(sequence, position, kind, name, body)`,
-		&q.remove: `DELETE FROM {s}.documents d USING unnest($1::text[], $2::text[]) AS n(kind, name)
+		&q.deleteDocuments: `DELETE FROM {s}.documents d USING unnest($1::text[], $2::text[]) AS n(kind, name)
 			WHERE d.kind = n.kind AND d.name = n.name`,
-		&q.put: `INSERT INTO {s}.documents (kind, name, version, body)
+		&q.putDocuments: `INSERT INTO {s}.documents (kind, name, version, body)
 			SELECT x.kind, x.name, x.sequence, x.body
 			FROM unnest($1::bigint[], $2::integer[]) AS n(sequence, position)
 			JOIN {s}.changes x ON x.sequence = n.sequence AND x.position = n.position
 			ON CONFLICT (kind, name) DO UPDATE SET version = excluded.version, body = excluded.body`,
-		&q.advance: `UPDATE {s}.head SET sequence = greatest(sequence, $1), log_rows = log_rows + $2`,
+		&q.setNewestSequence: `UPDATE {s}.head SET sequence = greatest(sequence, $1), log_rows = log_rows + $2`,
 
 		// Finds the expired prefix of the log, up to $3 commits.
-		&q.expired: `WITH oldest AS (SELECT sequence, at < coalesce($1::timestamptz, clock_timestamp()) - $2::interval AS past
+		&q.findPrunableByAge: `WITH oldest AS (SELECT sequence, at < coalesce($1::timestamptz, clock_timestamp()) - $2::interval AS past
 				FROM {s}.commits ORDER BY sequence LIMIT $3)
 			SELECT coalesce(max(sequence) FILTER (WHERE past AND sequence < coalesce(
 				(SELECT min(sequence) FROM oldest WHERE NOT past), 9223372036854775807)), 0), count(*) FILTER (WHERE past) FROM oldest`,
-		&q.excess: `SELECT coalesce((SELECT x.sequence FROM {s}.head h, LATERAL (SELECT sequence FROM {s}.changes
+		&q.findPrunableBySize: `SELECT coalesce((SELECT x.sequence FROM {s}.head h, LATERAL (SELECT sequence FROM {s}.changes
 				ORDER BY sequence, position OFFSET least(h.log_rows - $1, $2) - 1 LIMIT 1) x WHERE h.log_rows > $1), 0)`,
-		&q.pruneChanges:  `DELETE FROM {s}.changes WHERE sequence <= $1`,
-		&q.pruneCommits:  `DELETE FROM {s}.commits WHERE sequence <= $1`,
-		&q.raiseFloor:    `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
-		&q.countRecovery: `UPDATE {s}.head SET recoveries = recoveries + 1`,
+		&q.pruneChanges:        `DELETE FROM {s}.changes WHERE sequence <= $1`,
+		&q.pruneCommits:        `DELETE FROM {s}.commits WHERE sequence <= $1`,
+		&q.setPrunedThrough:    `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
+		&q.incrementRecoveries: `UPDATE {s}.head SET recoveries = recoveries + 1`,
 	}
 }
 

@@ -17,7 +17,7 @@ func (s *Store) tailLog() {
 	backoff := newBackoff()
 	lost := false
 	for !s.db.isClosed() {
-		err := s.tailOnce(func() {
+		err := s.tailUntilError(func() {
 			if lost {
 				s.db.options.Log.Info("resumed reading the store's commit log", "store", s.db.location())
 			}
@@ -30,21 +30,20 @@ func (s *Store) tailLog() {
 			lost = true
 			s.db.options.Log.Warn("cannot read the store's commit log; watches are stalled", "store", s.db.location(), "error", err)
 		}
-		backoff.Sleep(s.db.alive)
+		backoff.Sleep(s.db.storeCtx)
 	}
 }
 
-// tailOnce passes new commits to watchers until its connection fails, calling ready whenever it has
-// caught up. It listens before reading, so that no commit is missed, and also polls in case a
-// notification is lost.
-func (s *Store) tailOnce(ready func()) error {
-	conn, err := s.db.connect(s.db.alive)
+// tailUntilError connects and passes new commits to watchers until an error occurs. It calls
+// onCaughtUp each time it reaches the end of the commit log.
+func (s *Store) tailUntilError(onCaughtUp func()) error {
+	conn, err := s.db.connect(s.db.storeCtx)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = closeNow(conn) }()
 	for listening := false; ; {
-		if !listening {
+		if !listening { // listen before reading, so that no commit is missed
 			if listening, err = s.listen(conn); err != nil {
 				return err
 			}
@@ -52,8 +51,8 @@ func (s *Store) tailOnce(ready func()) error {
 		if err := s.catchUp(conn); err != nil {
 			return err
 		}
-		ready()
-		if err := s.awaitCommit(conn); err != nil {
+		onCaughtUp()
+		if err := s.awaitCommit(conn); err != nil { // also polls, in case a notification is lost
 			return err
 		}
 	}
@@ -62,7 +61,7 @@ func (s *Store) tailOnce(ready func()) error {
 // listen subscribes to commit notifications. It returns false on a PostgreSQL standby, which does not
 // support LISTEN and must be polled until it is promoted.
 func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
-	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.connect)
+	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.connect)
 	defer cancel()
 	_, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.db.queries.channel}.Sanitize())
 	if sqlState(err) == codeReadOnly {
@@ -76,26 +75,26 @@ func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
 
 // awaitCommit waits until PostgreSQL announces an unseen commit, or the poll interval passes.
 func (s *Store) awaitCommit(conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.poll)
+	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.poll)
 	defer cancel()
 	for {
 		n, err := conn.WaitForNotification(ctx)
-		if errors.Is(err, context.DeadlineExceeded) && s.db.alive.Err() == nil {
+		if errors.Is(err, context.DeadlineExceeded) && s.db.storeCtx.Err() == nil {
 			return s.refreshSettings(conn)
 		}
 		if err != nil {
 			return err
 		}
 		sequence, err := strconv.ParseUint(n.Payload, 10, 64)
-		if feedSequence := s.feed.Sequence(); err != nil || sequence > feedSequence {
+		if feedSequence := s.feed.NewestSequence(); err != nil || sequence > feedSequence {
 			return nil
 		}
 	}
 }
 
-// refreshSettings verifies the server's settings again and updates the durability guarantee.
+// refreshSettings checks the server's settings again and updates the reported durability.
 func (s *Store) refreshSettings(conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.connect)
+	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.connect)
 	defer cancel()
 	return s.db.checkSettings(ctx, conn)
 }
@@ -112,9 +111,9 @@ func (s *Store) catchUp(conn *pgx.Conn) error {
 
 // readNextPage passes the next page of the commit log to watchers and reports whether more remain.
 func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
-	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.read)
+	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.read)
 	defer cancel()
-	feedSequence := s.feed.Sequence() // read first, because the writer may append concurrently
+	feedSequence := s.feed.NewestSequence() // read first, because the writer may append concurrently
 	commits, newest, err := s.readLog(ctx, conn, feedSequence)
 	if errors.Is(err, store.ErrTooOld) {
 		return true, s.skipPruned(ctx, conn)
@@ -135,11 +134,10 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	return commits[len(commits)-1].Sequence < newest, nil
 }
 
-// skipPruned resumes reading the commit log after its pruned part. Watchers that still need a pruned
-// commit get store.ErrTooOld.
+// skipPruned advances the feed past the pruned commits. Watchers that need one get store.ErrTooOld.
 func (s *Store) skipPruned(ctx context.Context, conn *pgx.Conn) error {
 	var sequence, floor uint64
-	if err := conn.QueryRow(ctx, s.db.queries.bounds).Scan(&sequence, &floor); err != nil {
+	if err := conn.QueryRow(ctx, s.db.queries.getLogBounds).Scan(&sequence, &floor); err != nil {
 		return err
 	}
 	s.feed.Reset(floor)

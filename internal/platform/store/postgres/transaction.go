@@ -18,48 +18,49 @@ import (
 // maxStatementBytes is the total size of documents beyond which an INSERT is split into several.
 const maxStatementBytes = 16 << 20
 
-// applyRecord holds the sequence number and hash of a committed write request, to detect retries.
-type applyRecord struct {
+// committedTxn holds the sequence number and hash of a committed transaction, to detect retries.
+type committedTxn struct {
 	sequence uint64
 	digest   []byte
 }
 
-type applyResponse struct {
+type requestResult struct {
 	result store.Result
 	err    error
 }
 
-// changeIndex locates a change within transaction.commits.
+// changeIndex locates one document change: batchTx.commits[commit].Changes[position].
 type changeIndex struct{ commit, position int }
 
-// transaction holds the uncommitted state of a batch of write requests in one SQL transaction.
-type transaction struct {
-	batch     []*queue.Request
-	head      head
-	sequences []uint64                     // unused commit sequences, ascending; empty on a read-only server
-	applied   map[string]applyRecord       // requests that are already committed, by ID
-	current   map[store.Key]store.Document // Body is set only if this batch wrote it
+// batchTx is the in-memory state of one SQL transaction, which commits a batch of write requests.
+type batchTx struct {
+	batch         []*queue.Request
+	storeMetadata metadata
+	freeSequences []uint64                     // allocated for commits, ascending; empty on a read-only server
+	committed     map[string]committedTxn      // by transaction ID, to detect retries
+	documents     map[store.Key]store.Document // current versions; Body is set only if this batch wrote it
 
-	responses []applyResponse // one per request in batch
-	commits   []store.Commit
-	digests   [][]byte                  // request hashes, one per commit
-	last      map[store.Key]changeIndex // the batch's last change to each key
+	responses  []requestResult // one per request in batch
+	commits    []store.Commit
+	digests    [][]byte                  // request hashes, one per commit
+	lastChange map[store.Key]changeIndex // the batch's last change to each key
 }
 
-func newTransaction(batch []*queue.Request) *transaction {
-	return &transaction{batch: batch, applied: map[string]applyRecord{}, current: map[store.Key]store.Document{}, last: map[store.Key]changeIndex{}}
+func newBatchTx(batch []*queue.Request) *batchTx {
+	return &batchTx{batch: batch, committed: map[string]committedTxn{}, documents: map[store.Key]store.Document{}, lastChange: map[store.Key]changeIndex{}}
 }
 
-func (t *transaction) encodedApplyIDs() []string {
+// escapedTxnIDs returns each request's transaction ID, escaped for a PostgreSQL text column.
+func (t *batchTx) escapedTxnIDs() []string {
 	ids := make([]string, len(t.batch))
 	for i, r := range t.batch {
-		ids[i] = escapeApplyID(r.Apply.ID)
+		ids[i] = escapeTxnID(r.Txn.ID)
 	}
 	return ids
 }
 
 // keys returns the distinct keys that the batch checks or writes, as parallel slices.
-func (t *transaction) keys() (kinds, names []string) {
+func (t *batchTx) keys() (kinds, names []string) {
 	seen := map[store.Key]bool{}
 	add := func(k store.Key) {
 		if !seen[k] {
@@ -68,97 +69,98 @@ func (t *transaction) keys() (kinds, names []string) {
 		}
 	}
 	for _, r := range t.batch {
-		for _, c := range r.Apply.Checks {
+		for _, c := range r.Txn.Checks {
 			add(c.Key)
 		}
-		for _, w := range r.Apply.Writes {
+		for _, w := range r.Txn.Writes {
 			add(w.Key)
 		}
 	}
 	return kinds, names
 }
 
-func (t *transaction) scanAllocatedSequences(rows pgx.Rows) error {
+func (t *batchTx) scanAllocatedSequences(rows pgx.Rows) error {
 	var err error
-	t.sequences, err = pgx.CollectRows(rows, pgx.RowTo[uint64])
+	t.freeSequences, err = pgx.CollectRows(rows, pgx.RowTo[uint64])
 	return err
 }
 
-func (t *transaction) scanApplyRecords(rows pgx.Rows) error {
+// scanCommittedTxns reads rows of the commits table into t.committed, to detect retries.
+func (t *batchTx) scanCommittedTxns(rows pgx.Rows) error {
 	for rows.Next() {
 		var id string
-		var d applyRecord
+		var d committedTxn
 		if err := rows.Scan(&id, &d.sequence, &d.digest); err != nil {
 			return err
 		}
-		t.applied[unescapeApplyID(id)] = d
+		t.committed[unescapeTxnID(id)] = d
 	}
 	return rows.Err()
 }
 
-func (t *transaction) scanDocumentVersions(rows pgx.Rows) error {
+func (t *batchTx) scanDocumentVersions(rows pgx.Rows) error {
 	for rows.Next() {
 		var d store.Document
 		if err := rows.Scan(&d.Kind, &d.Name, &d.Version); err != nil {
 			return err
 		}
-		t.current[d.Key] = d
+		t.documents[d.Key] = d
 	}
 	return rows.Err()
 }
 
 // evaluateAll applies each request of the batch in memory and records its response.
-func (t *transaction) evaluateAll() {
-	t.responses = make([]applyResponse, len(t.batch))
+func (t *batchTx) evaluateAll() {
+	t.responses = make([]requestResult, len(t.batch))
 	for i, r := range t.batch {
 		result, err := t.evaluate(r)
-		t.responses[i] = applyResponse{result: result, err: err}
+		t.responses[i] = requestResult{result: result, err: err}
 	}
 }
 
 // evaluate applies one request in memory. An error affects only that request.
-func (t *transaction) evaluate(r *queue.Request) (store.Result, error) {
-	if d, found := t.applied[r.Apply.ID]; found {
-		return d.replay(r)
+func (t *batchTx) evaluate(r *queue.Request) (store.Result, error) {
+	if d, found := t.committed[r.Txn.ID]; found {
+		return d.resultForRetry(r)
 	}
-	if err := r.Apply.CheckVersions(func(k store.Key) (store.Document, error) { return t.current[k], nil }); err != nil {
+	if err := r.Txn.CheckVersions(func(k store.Key) (store.Document, error) { return t.documents[k], nil }); err != nil {
 		return store.Result{}, err
 	}
-	if len(t.sequences) == 0 {
-		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only", r.Apply.ID, errNothingWritten, store.ErrReadOnly)
+	if len(t.freeSequences) == 0 {
+		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only", r.Txn.ID, errNothingWritten, store.ErrReadOnly)
 	}
-	c := store.Commit{Sequence: t.sequences[0], ApplyID: r.Apply.ID}
-	t.sequences = t.sequences[1:]
-	for _, w := range r.Apply.Writes {
+	c := store.Commit{Sequence: t.freeSequences[0], TransactionID: r.Txn.ID}
+	t.freeSequences = t.freeSequences[1:]
+	for _, w := range r.Txn.Writes {
 		t.writeOne(&c, w)
 	}
 	t.commits = append(t.commits, c)
 	t.digests = append(t.digests, r.Digest[:])
-	t.applied[r.Apply.ID] = applyRecord{sequence: c.Sequence, digest: r.Digest[:]}
+	t.committed[r.Txn.ID] = committedTxn{sequence: c.Sequence, digest: r.Digest[:]}
 	return store.Result{Sequence: c.Sequence}, nil
 }
 
-// replay returns the original result for a retried request, or an error if its content differs.
-func (d applyRecord) replay(r *queue.Request) (store.Result, error) {
+// resultForRetry returns the original result for a retried request. It fails if the content differs.
+func (d committedTxn) resultForRetry(r *queue.Request) (store.Result, error) {
 	if !bytes.Equal(d.digest, r.Digest[:]) {
-		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Apply.ID, d.sequence)
+		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Txn.ID, d.sequence)
 	}
 	return store.Result{Sequence: d.sequence, Repeated: true}, nil
 }
 
 // writeOne applies w in memory and appends the resulting change, if any, to c.
-func (t *transaction) writeOne(c *store.Commit, w store.Write) {
-	if w.Delete && t.current[w.Key].Version == 0 {
+func (t *batchTx) writeOne(c *store.Commit, w store.Write) {
+	if w.Delete && t.documents[w.Key].Version == 0 {
 		return
 	}
 	change := store.Change{Document: store.Document{Key: w.Key, Version: c.Sequence, Body: w.Body}, Deleted: w.Delete}
 	if w.Delete {
 		change.Body = nil
-		t.current[w.Key] = store.Document{}
+		t.documents[w.Key] = store.Document{}
 	} else {
-		t.current[w.Key] = change.Document
+		t.documents[w.Key] = change.Document
 	}
-	t.last[w.Key] = changeIndex{commit: len(t.commits), position: len(c.Changes)}
+	t.lastChange[w.Key] = changeIndex{commit: len(t.commits), position: len(c.Changes)}
 	c.Changes = append(c.Changes, change)
 }
 
@@ -172,9 +174,9 @@ func checkCommitted(tag pgconn.CommandTag) error {
 	return nil
 }
 
-// queueLog adds to b the INSERTs that record t's commits and document changes, and returns the number
-// of changes. now timestamps the commits; if it is nil, the server's clock does.
-func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) int64 {
+// queueLogInserts adds to b the INSERTs that append t's commits to the commit log. If now is nil, the
+// server's clock supplies the timestamps.
+func (t *batchTx) queueLogInserts(q *queries, b *pgx.Batch, now func() time.Time) (changeCount int64) {
 	var at *time.Time
 	if now != nil {
 		n := now()
@@ -185,17 +187,17 @@ func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) i
 	var columns changeColumns
 	rows := 0
 	for _, c := range t.commits {
-		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, escapeApplyID(c.ApplyID))
+		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, escapeTxnID(c.TransactionID))
 		for i, x := range c.Changes {
 			if columns.bytes > maxStatementBytes {
-				columns.queue(q, b)
+				columns.flush(q, b)
 			}
 			columns.add(c.Sequence, i, x)
 			rows++
 		}
 	}
-	b.Queue(q.commits, sequences, ids, t.digests, at)
-	columns.queue(q, b)
+	b.Queue(q.insertCommits, sequences, ids, t.digests, at)
+	columns.flush(q, b)
 	return int64(rows)
 }
 
@@ -220,21 +222,21 @@ func (c *changeColumns) add(sequence uint64, position int, x store.Change) {
 	c.bytes += len(x.Body)
 }
 
-// queue adds an INSERT of the accumulated rows to b, and resets c.
-func (c *changeColumns) queue(q *queries, b *pgx.Batch) {
+// flush adds an INSERT of the accumulated rows to b, and resets c.
+func (c *changeColumns) flush(q *queries, b *pgx.Batch) {
 	if len(c.sequences) > 0 {
-		b.Queue(q.changes, c.sequences, c.positions, c.kinds, c.names, c.bodies)
+		b.Queue(q.insertChanges, c.sequences, c.positions, c.kinds, c.names, c.bodies)
 	}
 	*c = changeColumns{}
 }
 
 // queueDocuments adds to b the statements that store or delete each document that t changed. The
 // server copies bodies from the changes table, so that each is sent only once.
-func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
+func (t *batchTx) queueDocuments(q *queries, b *pgx.Batch) {
 	var kinds, names []string
 	var sequences []int64
 	var positions []int32
-	for k, p := range t.last {
+	for k, p := range t.lastChange {
 		c := t.commits[p.commit]
 		if c.Changes[p.position].Deleted {
 			kinds, names = append(kinds, k.Kind), append(names, k.Name)
@@ -243,30 +245,30 @@ func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 		}
 	}
 	if len(kinds) > 0 {
-		b.Queue(q.remove, kinds, names)
+		b.Queue(q.deleteDocuments, kinds, names)
 	}
 	if len(sequences) > 0 {
-		b.Queue(q.put, sequences, positions)
+		b.Queue(q.putDocuments, sequences, positions)
 	}
 }
 
-// escapeApplyID escapes NUL, which is valid in a transaction ID but not in a text column.
-func escapeApplyID(id string) string {
+// escapeTxnID escapes NUL, which is valid in a transaction ID but not in a text column.
+func escapeTxnID(id string) string {
 	if !strings.ContainsAny(id, "\\\x00") {
 		return id
 	}
 	return strings.NewReplacer(`\`, `\\`, "\x00", `\0`).Replace(id)
 }
 
-func unescapeApplyID(id string) string {
+func unescapeTxnID(id string) string {
 	if !strings.Contains(id, `\`) {
 		return id
 	}
 	return strings.NewReplacer(`\\`, `\`, `\0`, "\x00").Replace(id)
 }
 
-// conflicting returns the batch's conflict errors whose Current.Body has yet to be loaded.
-func (t *transaction) conflicting() []*store.ConflictError {
+// conflictsWithoutBody returns the conflict errors whose Current.Body has yet to be loaded.
+func (t *batchTx) conflictsWithoutBody() []*store.ConflictError {
 	var all []*store.ConflictError
 	for _, a := range t.responses {
 		if c := store.AsConflict(a.err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {

@@ -27,7 +27,7 @@ type writer struct {
 // run commits batches and prunes the log until the queue is closed.
 func (w *writer) run() {
 	defer w.dropConnection()
-	idle := time.NewTicker(w.db.options.Retention / pruneFraction)
+	idle := time.NewTicker(w.db.options.Retention / prunesPerRetention)
 	defer idle.Stop()
 	for {
 		batch, closed := w.queue.NextBatch(idle.C)
@@ -72,16 +72,16 @@ func (w *writer) writeBatch(batch []*queue.Request) {
 	w.inDoubt.AddAbandoned(batch)
 }
 
-// failBatch fails every request of a batch that wrote nothing. A request whose earlier attempt may
-// have been committed gets store.ErrUnknown again.
+// failBatch fails every request of a batch that wrote nothing. A retry of a request that may already
+// have been committed fails with store.ErrUnknown.
 func (w *writer) failBatch(batch []*queue.Request, cause error) {
 	cause = classifyError(cause)
 	for _, r := range batch {
 		outcome := errNothingWritten
-		if w.inDoubt[r.Apply.ID] {
+		if w.inDoubt[r.Txn.ID] {
 			outcome = store.ErrUnknown
 		}
-		r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Apply.ID, outcome, cause))
+		r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Txn.ID, outcome, cause))
 	}
 }
 
@@ -96,7 +96,7 @@ var (
 type inDoubtError struct {
 	cause     error
 	commits   []store.Commit
-	responses []applyResponse // valid if the commit succeeded
+	responses []requestResult // valid if the commit succeeded
 }
 
 func (e *inDoubtError) Error() string { return "the commit was not acknowledged: " + e.cause.Error() }
@@ -107,28 +107,28 @@ func (e *inDoubtError) Unwrap() error { return e.cause }
 func (w *writer) tryBatch(batch []*queue.Request) error {
 	fresh := w.conn == nil
 	if fresh {
-		conn, err := w.db.connect(w.db.alive)
+		conn, err := w.db.connect(w.db.storeCtx)
 		if err != nil {
 			return w.orClosed(err)
 		}
 		w.conn = conn
 	}
-	t, err := w.begin(batch)
+	t, err := w.beginAndEvaluate(batch)
 	if err != nil {
-		lost := !isRejected(err)
-		w.abort(lost)
+		lost := !isStatementRejected(err)
+		w.rollback(lost)
 		if lost && !fresh && !w.db.isClosed() && !errors.Is(err, context.DeadlineExceeded) {
 			return fmt.Errorf("%w: %w", errStaleConn, err)
 		}
 		return w.orClosed(err)
 	}
 	if len(t.commits) == 0 {
-		w.abort(false)
+		w.rollback(false)
 	} else if err := w.commit(t); err != nil {
 		return err
 	}
 	for i, r := range batch {
-		delete(w.inDoubt, r.Apply.ID)
+		delete(w.inDoubt, r.Txn.ID)
 		r.Complete(t.responses[i].result, t.responses[i].err)
 	}
 	return nil
@@ -142,12 +142,12 @@ func (w *writer) orClosed(err error) error {
 	return err
 }
 
-// abort rolls back the transaction. If lost is set, meaning that the connection is broken, or if the
-// rollback fails, it drops the connection, which makes the server roll back.
-func (w *writer) abort(lost bool) {
-	ctx, cancel := context.WithTimeout(w.db.alive, w.db.options.timeouts.connect)
+// rollback aborts the SQL transaction. It drops the connection if connBroken is set or ROLLBACK
+// fails.
+func (w *writer) rollback(connBroken bool) {
+	ctx, cancel := context.WithTimeout(w.db.storeCtx, w.db.options.timeouts.connect)
 	defer cancel()
-	if !lost {
+	if !connBroken {
 		if _, err := w.conn.Exec(ctx, "ROLLBACK"); err == nil {
 			return
 		}
@@ -155,26 +155,26 @@ func (w *writer) abort(lost bool) {
 	w.dropConnection()
 }
 
-// begin starts an SQL transaction for batch: it takes the write lock, allocates commit numbers and
-// reads document versions. It then computes each request's result in memory, without writing.
-func (w *writer) begin(batch []*queue.Request) (*transaction, error) {
+// beginAndEvaluate starts an SQL transaction, takes the write lock and computes each request's result
+// in memory. It writes no documents.
+func (w *writer) beginAndEvaluate(batch []*queue.Request) (*batchTx, error) {
 	l := w.db.options.timeouts
-	ctx, cancel := context.WithTimeout(w.db.alive, l.lock+l.read)
+	ctx, cancel := context.WithTimeout(w.db.storeCtx, l.lock+l.read)
 	defer cancel()
-	t := newTransaction(batch)
+	t := newBatchTx(batch)
 	if err := w.conn.SendBatch(ctx, w.readQueries(t)).Close(); err != nil {
 		return nil, err
 	}
-	if err := w.db.checkHead(t.head); err != nil {
+	if err := w.db.checkMetadata(t.storeMetadata); err != nil {
 		return nil, err
 	}
 	for id := range w.inDoubt {
-		if _, found := t.applied[id]; !found {
+		if _, found := t.committed[id]; !found {
 			delete(w.inDoubt, id) // with the lock held, absence is final
 		}
 	}
 	t.evaluateAll()
-	if err := w.fillConflicts(ctx, t); err != nil {
+	if err := w.loadConflictBodies(ctx, t); err != nil {
 		return nil, err
 	}
 	if w.db.options.faults.beforeWrites != nil {
@@ -185,52 +185,52 @@ func (w *writer) begin(batch []*queue.Request) (*transaction, error) {
 
 // readQueries returns the statements that take the write lock and read the state that t needs. The
 // lock is a separate statement, so that the reads see all commits by its previous holders.
-func (w *writer) readQueries(t *transaction) *pgx.Batch {
+func (w *writer) readQueries(t *batchTx) *pgx.Batch {
 	q, b := &w.db.queries, &pgx.Batch{}
 	b.Queue(q.begin)
 	if !w.db.options.faults.skipLock {
-		b.Queue(q.lock, q.lockKey)
+		b.Queue(q.lock, q.writeLockKey)
 	}
-	b.Queue(q.head).QueryRow(func(row pgx.Row) error {
-		return row.Scan(&t.head.version, &t.head.incarnation, &t.head.sequence)
+	b.Queue(q.getMetadata).QueryRow(func(row pgx.Row) error {
+		return row.Scan(&t.storeMetadata.formatVersion, &t.storeMetadata.incarnation, &t.storeMetadata.sequence)
 	})
-	b.Queue(q.sequences, len(t.batch)).Query(t.scanAllocatedSequences)
-	ids := t.encodedApplyIDs()
+	b.Queue(q.allocateSequences, len(t.batch)).Query(t.scanAllocatedSequences)
+	ids := t.escapedTxnIDs()
 	for id := range w.inDoubt {
-		ids = append(ids, escapeApplyID(id))
+		ids = append(ids, escapeTxnID(id))
 	}
-	b.Queue(q.applied, ids).Query(t.scanApplyRecords)
+	b.Queue(q.findCommitted, ids).Query(t.scanCommittedTxns)
 	kinds, names := t.keys()
-	b.Queue(q.versions, kinds, names).Query(t.scanDocumentVersions)
+	b.Queue(q.getVersions, kinds, names).Query(t.scanDocumentVersions)
 	return b
 }
 
-// commit writes and commits in one round trip. It times out by closing the socket, because canceling
-// a context would make the driver cancel the COMMIT.
-func (w *writer) commit(t *transaction) error {
+// commit sends t's writes and COMMIT in one round trip, and then passes the commits to watchers.
+func (w *writer) commit(t *batchTx) error {
 	conn := w.conn
 	w.db.warned.Store(false)
+	// Time out by closing the socket: canceling a context would make the driver cancel the COMMIT.
 	timer := time.AfterFunc(w.db.options.timeouts.commit, func() { closeSocket(conn) })
 	err := conn.SendBatch(context.Background(), w.writeQueries(t)).Close()
 	timer.Stop()
 	switch {
 	case err == nil && !w.db.warned.Swap(false):
-		w.feed.Append(t.head.sequence, t.commits)
+		w.feed.Append(t.storeMetadata.sequence, t.commits)
 		return nil
 	case err == nil:
 		err = errUnreplicated
-	case isRejected(err) || errors.Is(err, errRolledBack):
-		w.abort(false)
+	case isStatementRejected(err) || errors.Is(err, errRolledBack):
+		w.rollback(false)
 		return err
 	}
 	w.dropConnection()
 	return &inDoubtError{cause: err, commits: t.commits, responses: t.responses}
 }
 
-// fillConflicts loads the current bodies of conflicting documents. The write lock must be held, so
+// loadConflictBodies loads the current bodies of conflicting documents. The write lock must be held, so
 // that they match the versions that were checked.
-func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
-	conflicts := t.conflicting()
+func (w *writer) loadConflictBodies(ctx context.Context, t *batchTx) error {
+	conflicts := t.conflictsWithoutBody()
 	if len(conflicts) == 0 {
 		return nil
 	}
@@ -238,7 +238,7 @@ func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
 	for _, c := range conflicts {
 		kinds, names = append(kinds, c.Key.Kind), append(names, c.Key.Name)
 	}
-	rows, err := w.conn.Query(ctx, w.db.queries.bodies, kinds, names)
+	rows, err := w.conn.Query(ctx, w.db.queries.getBodies, kinds, names)
 	if err != nil {
 		return err
 	}
@@ -259,12 +259,12 @@ func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
 }
 
 // writeQueries returns the statements that write t's changes, notify listeners and commit.
-func (w *writer) writeQueries(t *transaction) *pgx.Batch {
+func (w *writer) writeQueries(t *batchTx) *pgx.Batch {
 	q, b := &w.db.queries, &pgx.Batch{}
-	rows := t.queueLog(q, b, w.db.options.Now)
+	rows := t.queueLogInserts(q, b, w.db.options.Now)
 	t.queueDocuments(q, b)
 	newest := t.commits[len(t.commits)-1].Sequence
-	b.Queue(q.advance, int64(newest), rows)
+	b.Queue(q.setNewestSequence, int64(newest), rows)
 	if !w.db.options.faults.skipNotify {
 		b.Queue(`SELECT pg_notify($1, $2)`, q.channel, fmt.Sprint(newest))
 	}

@@ -26,9 +26,9 @@ const (
 // it, which avoids store.ErrUnknown.
 const cancelGrace = 100 * time.Millisecond
 
-// Request is a store write (an Apply) that is waiting for the writer goroutine to commit it.
+// Request is a transaction that is waiting for the writer goroutine to commit it.
 type Request struct {
-	Apply     store.Apply
+	Txn       store.Transaction
 	Digest    store.Digest
 	claimed   atomic.Bool // set once the writer takes the request or its caller cancels it
 	abandoned atomic.Bool // the caller stopped waiting and may have received store.ErrUnknown
@@ -39,8 +39,8 @@ type Request struct {
 }
 
 // NewRequest returns a request without enqueuing it.
-func NewRequest(a store.Apply) *Request {
-	return &Request{Apply: a, Digest: a.Digest(), done: make(chan struct{})}
+func NewRequest(txn store.Transaction) *Request {
+	return &Request{Txn: txn, Digest: txn.Digest(), done: make(chan struct{})}
 }
 
 // Complete delivers the request's result. It must be called only once.
@@ -55,10 +55,10 @@ func (r *Request) Wait() (store.Result, error) {
 	return r.result, r.err
 }
 
-// Bytes returns the total size of the request's document bodies.
-func (r *Request) Bytes() int {
+// BodyBytes returns the total size of the request's document bodies.
+func (r *Request) BodyBytes() int {
 	n := 0
-	for _, w := range r.Apply.Writes {
+	for _, w := range r.Txn.Writes {
 		n += len(w.Body)
 	}
 	return n
@@ -77,20 +77,20 @@ type Queue struct {
 // New returns an empty queue. backend names the storage in timeout errors, as in "the disk".
 func New(backend string) *Queue { return &Queue{backend: backend, wake: make(chan struct{}, 1)} }
 
-// Apply enqueues a and waits for its result. If ctx is done first, Apply cancels a request that is
-// still queued, and returns store.ErrUnknown for one that is being committed.
-func (q *Queue) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+// Apply enqueues txn and waits for its result. If ctx is done first, Apply cancels a request that is
+// still queued. A request that is already being committed may fail with store.ErrUnknown.
+func (q *Queue) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
 	if err := ctx.Err(); err != nil {
 		return store.Result{}, err
 	}
-	if err := a.Validate(); err != nil {
+	if err := txn.Validate(); err != nil {
 		return store.Result{}, err
 	}
-	a.Checks, a.Writes = slices.Clone(a.Checks), slices.Clone(a.Writes)
-	for i := range a.Writes { // the caller may reuse its buffers after a timeout
-		a.Writes[i].Body = bytes.Clone(a.Writes[i].Body)
+	txn.Checks, txn.Writes = slices.Clone(txn.Checks), slices.Clone(txn.Writes)
+	for i := range txn.Writes { // the caller may reuse its buffers after a timeout
+		txn.Writes[i].Body = bytes.Clone(txn.Writes[i].Body)
 	}
-	r := NewRequest(a)
+	r := NewRequest(txn)
 	if err := q.enqueue(r); err != nil {
 		return store.Result{}, err
 	}
@@ -183,7 +183,7 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 		n++
 		if r.claimed.CompareAndSwap(false, true) {
 			batch = append(batch, r)
-			size += r.Bytes()
+			size += r.BodyBytes()
 		}
 	}
 	q.waiting = q.waiting[n:]
@@ -193,12 +193,11 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 	return batch, false
 }
 
-// maxInDoubt limits how many writes with an unknown outcome are remembered. If a forgotten one is
-// retried and fails, the error says "nothing was written" even if the first attempt was committed.
+// maxInDoubt limits the size of an InDoubtSet. A failed retry of an evicted transaction may wrongly
+// report that nothing was written.
 const maxInDoubt = 4096
 
-// InDoubtSet holds the IDs of writes that may or may not have been committed: they failed with
-// store.ErrUnknown and have not been looked up in the database since.
+// InDoubtSet holds the IDs of transactions that failed with store.ErrUnknown and may have committed.
 type InDoubtSet map[string]bool
 
 // Add records that the write with this ID may have committed. A full set evicts an arbitrary ID.
@@ -212,12 +211,12 @@ func (s InDoubtSet) Add(id string) {
 	s[id] = true
 }
 
-// AddAbandoned adds the completed requests that may have been committed after their callers
-// stopped waiting.
+// AddAbandoned adds each request that may have committed after its caller stopped waiting. All
+// requests in batch must be complete.
 func (s InDoubtSet) AddAbandoned(batch []*Request) {
 	for _, r := range batch {
 		if r.abandoned.Load() && (r.err == nil || errors.Is(r.err, store.ErrUnknown)) {
-			s.Add(r.Apply.ID)
+			s.Add(r.Txn.ID)
 		}
 	}
 }

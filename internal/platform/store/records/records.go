@@ -58,43 +58,43 @@ func ListStrict[T any](ctx context.Context, st store.Store, kind string) ([]T, e
 
 // Tx collects the checks and writes of one commit. The zero value is ready to use.
 type Tx struct {
-	store.Apply
+	store.Transaction
 	err error // first encoding error
 }
 
-// Check makes the commit fail unless the record is at version. Zero means that it must not exist.
-func (t *Tx) Check(kind, name string, version uint64) {
+// RequireVersion makes the commit fail unless the record has this version. Zero means absent.
+func (t *Tx) RequireVersion(kind, name string, version uint64) {
 	t.Checks = append(t.Checks, store.Check{Key: store.Key{Kind: kind, Name: name}, Version: version})
 }
 
-// Put adds a write of value as JSON. The stored record must be at version, or absent if version is
-// zero. An encoding error is returned later, by Commit.
-func (t *Tx) Put(kind, name string, version uint64, value any) {
+// Put adds a write of value as JSON. An expectedVersion of zero means that the record must not exist.
+// An encoding error is returned later, by Commit.
+func (t *Tx) Put(kind, name string, expectedVersion uint64, value any) {
 	key := store.Key{Kind: kind, Name: name}
 	body, err := json.Marshal(value)
 	if err != nil && t.err == nil {
 		t.err = fmt.Errorf("cannot encode %s: %w", key, err)
 	}
-	t.Add(store.Write{Key: key, Expect: version, Body: body})
+	t.Add(store.Write{Key: key, Expect: expectedVersion, Body: body})
 }
 
-// Delete adds the deletion of a record. The commit fails unless the record is still at version.
-func (t *Tx) Delete(kind, name string, version uint64) {
-	t.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Expect: version, Delete: true})
+// Delete adds the deletion of a record. The commit fails unless the record has expectedVersion.
+func (t *Tx) Delete(kind, name string, expectedVersion uint64) {
+	t.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Expect: expectedVersion, Delete: true})
 }
 
 // Add appends already encoded writes to the transaction.
 func (t *Tx) Add(writes ...store.Write) { t.Writes = append(t.Writes, writes...) }
 
-// Commit applies the transaction, unless it is empty. If the outcome is unknown, it retries under
-// the same ID, which the store applies at most once.
+// Commit applies the transaction at most once, making up to three attempts on store.ErrUnknown. An
+// empty transaction does nothing.
 func (t *Tx) Commit(ctx context.Context, st store.Store) (err error) {
 	if t.err != nil || len(t.Checks)+len(t.Writes) == 0 {
 		return t.err
 	}
 	t.ID = ulid.Make().String()
 	for range 3 {
-		_, err = st.Apply(ctx, t.Apply)
+		_, err = st.Apply(ctx, t.Transaction)
 		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || ctx.Err() != nil {
 			break
 		}

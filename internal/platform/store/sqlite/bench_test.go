@@ -16,9 +16,9 @@ func benchStore(b *testing.B) *Store {
 }
 
 // benchWrite returns a 400-byte write to one of 1,000 documents.
-func benchWrite(n int64) store.Apply {
+func benchWrite(n int64) store.Transaction {
 	w := store.Write{Key: store.Key{Kind: "thing", Name: fmt.Sprint(n % 1000)}, Unconditional: true, Body: fmt.Appendf(nil, `{"n":%d,"x":%q}`, n, strings.Repeat("x", 380))}
-	return store.Apply{ID: fmt.Sprintf("bench-%012d", n), Writes: []store.Write{w}}
+	return store.Transaction{ID: fmt.Sprintf("bench-%012d", n), Writes: []store.Write{w}}
 }
 
 func BenchmarkCommitsSingle(b *testing.B) {
@@ -61,7 +61,7 @@ func BenchmarkCommitsGrouped(b *testing.B) {
 func populatedStore(b *testing.B) *Store {
 	s := benchStore(b)
 	for batch := range 10 {
-		a := store.Apply{ID: fmt.Sprint("fill-", batch)}
+		a := store.Transaction{ID: fmt.Sprint("fill-", batch)}
 		for i := range 1000 {
 			w := benchWrite(int64(i)).Writes[0]
 			w.Name = fmt.Sprintf("%d-%d", batch, i)

@@ -8,10 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// WAL checkpoints run in the background, because a commit that checkpoints is several times slower.
-// If the WAL still grows to autoCheckpointFactor times the size that triggers a background
-// checkpoint, SQLite checkpoints during a commit.
 const (
+	// SQLite checkpoints during a commit if the WAL reaches this multiple of Options.checkpointPages.
 	autoCheckpointFactor = 4
 	pageBytes            = 4096
 	pagesPerCommit       = 8 // estimated pages of metadata and indexes that a commit writes
@@ -33,7 +31,8 @@ func (s *Store) trackWALGrowth(commits []store.Commit) {
 	notify.Signal(s.checkpointDue)
 }
 
-// runCheckpoints checkpoints the WAL on request until the store is closed.
+// runCheckpoints checkpoints the WAL on request until the store is closed. It runs in the background,
+// because a commit that checkpoints is several times slower.
 func (s *Store) runCheckpoints() {
 	for {
 		select {
@@ -41,8 +40,8 @@ func (s *Store) runCheckpoints() {
 		case <-s.done:
 			return
 		}
-		err := s.runRead(context.Background(), func(e *engine) error {
-			_, err := e.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
+		err := s.runRead(context.Background(), func(conns *connections) error {
+			_, err := conns.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
 			return err
 		})
 		if err != nil && !errors.Is(err, store.ErrClosed) {

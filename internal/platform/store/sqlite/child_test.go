@@ -152,9 +152,9 @@ func writeAndAck(s *Store, name string) error {
 	return err
 }
 
-// putRequest returns an Apply that creates the named document.
-func putRequest(name string) store.Apply {
-	return store.Apply{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
+// putRequest returns a transaction that creates the named document.
+func putRequest(name string) store.Transaction {
+	return store.Transaction{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
 }
 
 // missing returns the names whose documents are absent or have the wrong body.

@@ -17,7 +17,7 @@ import (
 
 // checkErrorPrefix checks that err starts with want and omits the Apply ID, which is meaningless to
 // users.
-func checkErrorPrefix(t *testing.T, err error, a store.Apply, want string) {
+func checkErrorPrefix(t *testing.T, err error, a store.Transaction, want string) {
 	t.Helper()
 	if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(err.Error(), a.ID) {
 		t.Fatalf("got %v, want prefix %q and no %q", err, want, a.ID)

@@ -15,23 +15,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// checkInterval is how often an idle store checks that no one else removed or changed its files.
-const checkInterval = time.Second
+// fileCheckInterval is how often an idle store checks for changes to its files by other programs.
+const fileCheckInterval = time.Second
 
 // openFiles tracks the store's files to detect their removal or replacement. SQLite keeps writing to
 // an unlinked file, so acknowledged writes would otherwise be lost.
 type openFiles struct {
 	path     string
 	lock     *os.File
-	database *os.File // nil until acquire; see close
+	database *os.File // nil until openAndLock succeeds
 	// locked identifies the lock and database files, by path.
 	locked map[string]fs.FileInfo
 	// wal identifies the write-ahead log and its index, by path. It is nil while disconnected.
 	wal map[string]fs.FileInfo
 }
 
-// acquire opens or creates the database file and locks it. SQLite copies its 0600 mode to the WAL.
-func (f *openFiles) acquire() error {
+// openAndLock opens or creates the database file and locks it. SQLite copies its 0600 mode to the WAL.
+func (f *openFiles) openAndLock() error {
 	if f.database != nil {
 		return nil
 	}
@@ -71,7 +71,7 @@ func lockDatabase(f *os.File) error {
 	return nil
 }
 
-// trackWAL remembers the current write-ahead log files, so that check can detect their removal.
+// trackWAL remembers the current write-ahead log files, to detect their later removal.
 func (f *openFiles) trackWAL() error {
 	wal := map[string]fs.FileInfo{}
 	for _, path := range []string{f.path + "-wal", f.path + "-shm"} {
@@ -132,24 +132,24 @@ func (f *openFiles) close() error {
 // checkFiles returns an error, and stops all watchers, if the store's files were removed or replaced.
 // Only the writer goroutine may call it, because the files stay open until it exits.
 func (s *Store) checkFiles() error {
-	if err := s.goneError(); err != nil {
+	if err := s.filesGoneError(); err != nil {
 		return err
 	}
-	s.engineMu.RLock()
-	defer s.engineMu.RUnlock()
+	s.connsMu.RLock()
+	defer s.connsMu.RUnlock()
 	return s.checkFilesLocked()
 }
 
 func (s *Store) checkFilesLocked() error {
 	if err := s.files.check(); err != nil {
-		s.markGone(err)
+		s.recordFilesGone(err)
 		return s.goneErr
 	}
 	return nil
 }
 
-// markGone permanently fails writes and watches because the files were removed or replaced.
-func (s *Store) markGone(cause error) {
+// recordFilesGone makes writes and watches fail permanently after the files are removed or replaced.
+func (s *Store) recordFilesGone(cause error) {
 	s.goneOnce.Do(func() {
 		s.goneErr = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
 			"stop it, restore the store directory from a backup or empty it, and restart", cause)
@@ -159,8 +159,8 @@ func (s *Store) markGone(cause error) {
 	})
 }
 
-// goneError returns an error if the store's files are known to have been removed or replaced.
-func (s *Store) goneError() error {
+// filesGoneError returns an error if the store's files are known to have been removed or replaced.
+func (s *Store) filesGoneError() error {
 	select {
 	case <-s.gone:
 		return s.goneErr
@@ -173,12 +173,12 @@ func (s *Store) goneError() error {
 // corruption, or the store is closed (store.ErrClosed). Errors are permanent, so the process should
 // exit. Health is cheap and safe for concurrent use.
 func (s *Store) Health() error {
-	s.engineMu.RLock()
-	defer s.engineMu.RUnlock()
+	s.connsMu.RLock()
+	defer s.connsMu.RUnlock()
 	if s.isClosed() {
 		return store.ErrClosed // the files are being closed
 	}
-	if err := s.goneError(); err != nil {
+	if err := s.filesGoneError(); err != nil {
 		return err
 	}
 	if corruption := s.corruption.Load(); corruption != nil {

@@ -81,7 +81,7 @@ const ballastSize = 16 << 20
 func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
 		dir := smallDisk(t, 40<<20)
-		o := Options{Path: filepath.Join(dir, "store.db"), Ballast: ballastSize}
+		o := Options{Path: filepath.Join(dir, "store.db"), ReserveBytes: ballastSize}
 		d := &fullDisk{T: t, s: mustOpen(t, o), names: map[string]bool{}}
 		d.checkBallast(true)
 		for i := range 20 {
@@ -96,7 +96,7 @@ func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 		essential.Essential = true
 		d.mustApply(essential)
 		d.wantFull(putRequest("more"))
-		d.wantFull(store.Apply{ID: "mixed", Writes: append(deleteRequest("before01").Writes, putRequest("x").Writes...)})
+		d.wantFull(store.Transaction{ID: "mixed", Writes: append(deleteRequest("before01").Writes, putRequest("x").Writes...)})
 		if r, err := d.s.Apply(t.Context(), putRequest("before02")); err != nil || !r.Repeated {
 			t.Fatalf("a repeated Apply on a full disk: %+v, %v", r, err)
 		}
@@ -129,7 +129,7 @@ func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 func TestFullDisk_ExhaustedBallastLosesNothing(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
 		dir := smallDisk(t, 24<<20)
-		o := Options{Path: filepath.Join(dir, "store.db"), Ballast: 4 << 20}
+		o := Options{Path: filepath.Join(dir, "store.db"), ReserveBytes: 4 << 20}
 		d := &fullDisk{T: t, s: mustOpen(t, o), names: map[string]bool{}}
 		d.mustApply(putRequest("before"))
 		filler := fillUp(t, dir)
@@ -166,11 +166,11 @@ type fullDisk struct {
 	names map[string]bool
 }
 
-func deleteRequest(name string) store.Apply {
-	return store.Apply{ID: "delete-" + name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Unconditional: true, Delete: true}}}
+func deleteRequest(name string) store.Transaction {
+	return store.Transaction{ID: "delete-" + name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Unconditional: true, Delete: true}}}
 }
 
-func (d *fullDisk) mustApply(a store.Apply) {
+func (d *fullDisk) mustApply(a store.Transaction) {
 	d.Helper()
 	if _, err := d.s.Apply(context.Background(), a); err != nil {
 		d.Fatalf("%s: %v", a.ID, err)
@@ -183,7 +183,7 @@ func (d *fullDisk) mustApply(a store.Apply) {
 	}
 }
 
-func (d *fullDisk) wantFull(a store.Apply) {
+func (d *fullDisk) wantFull(a store.Transaction) {
 	d.Helper()
 	_, err := d.s.Apply(context.Background(), a)
 	if !errors.Is(err, store.ErrFull) || !strings.Contains(err.Error(), "free disk space in ") {
@@ -214,9 +214,9 @@ func (d *fullDisk) writeUntilFull() {
 func (d *fullDisk) checkBallast(reserved bool) {
 	d.Helper()
 	var st unix.Stat_t
-	err := unix.Stat(d.s.ballast.path, &st)
-	if d.s.Full() == reserved || err != nil || reserved && st.Blocks*512 < ballastSize || !reserved && st.Blocks*512 > ballastSize/8 {
-		d.Fatalf("Full = %t with %d bytes of ballast: %v", d.s.Full(), st.Blocks*512, err)
+	err := unix.Stat(d.s.reserve.path, &st)
+	if d.s.DiskFull() == reserved || err != nil || reserved && st.Blocks*512 < ballastSize || !reserved && st.Blocks*512 > ballastSize/8 {
+		d.Fatalf("DiskFull = %t with %d bytes of ballast: %v", d.s.DiskFull(), st.Blocks*512, err)
 	}
 }
 

@@ -130,7 +130,7 @@ func (l *powerLossTest) open(survivors map[string][]byte) ([]string, error) {
 
 func checkIntegrity(s *Store) error {
 	var report string
-	if err := s.engine.writer.QueryRowContext(context.Background(), "PRAGMA integrity_check").Scan(&report); err != nil {
+	if err := s.conns.writer.QueryRowContext(context.Background(), "PRAGMA integrity_check").Scan(&report); err != nil {
 		return err
 	}
 	if report != "ok" {

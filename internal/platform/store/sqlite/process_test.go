@@ -185,7 +185,7 @@ func TestOpen_RejectsNewerFormat(t *testing.T) {
 		if _, logged := before["-wal"]; logged != (p == inLog) {
 			t.Fatalf("%s: WAL exists = %t", name, logged)
 		}
-		_, err := Open(Options{Path: p, Ballast: 1 << 20})
+		_, err := Open(Options{Path: p, ReserveBytes: 1 << 20})
 		if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
 			t.Fatalf("%s: got %v", name, err)
 		}

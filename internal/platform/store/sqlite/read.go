@@ -13,8 +13,8 @@ import (
 
 // Each query is a single statement, so that it sees a consistent snapshot.
 const (
-	queryGet  = `SELECT version, body FROM documents WHERE kind = ? AND name = ?`
-	queryHead = `SELECT sequence, floor FROM head`
+	queryGet       = `SELECT version, body FROM documents WHERE kind = ? AND name = ?`
+	queryLogBounds = `SELECT sequence, floor FROM head`
 	// The rowid condition tells SQLite's planner that head has one row, so it can skip sorting.
 	queryList = `SELECT h.sequence, d.kind, d.name, d.version, d.body
 		FROM head h LEFT JOIN documents d ON d.kind = ? AND d.name >= ? AND d.name < ?
@@ -25,9 +25,9 @@ const (
 
 func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) {
 	d := store.Document{Key: key}
-	err := s.runRead(ctx, func(e *engine) error {
+	err := s.runRead(ctx, func(conns *connections) error {
 		// A point read takes microseconds, so cancellation is not worth its overhead.
-		return e.get.QueryRow(key.Kind, key.Name).Scan(&d.Version, &d.Body)
+		return conns.get.QueryRow(key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	})
 	if errors.Is(err, sql.ErrNoRows) {
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
@@ -38,14 +38,14 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
+func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, _ error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
 	var list []store.Document
 	var sequence uint64
-	err := s.runRead(ctx, func(e *engine) (err error) {
-		list, sequence, err = e.listDocuments(ctx, q)
+	err := s.runRead(ctx, func(conns *connections) (err error) {
+		list, sequence, err = conns.listDocuments(ctx, q)
 		return err
 	})
 	if err != nil {
@@ -54,8 +54,8 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, sequence, nil
 }
 
-func (e *engine) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, sequence uint64, err error) {
-	rows, err := e.queryList(ctx, q)
+func (conns *connections) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, err error) {
+	rows, err := conns.queryList(ctx, q)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -66,22 +66,22 @@ func (e *engine) listDocuments(ctx context.Context, q store.Query) (_ []store.Do
 		var k, name sql.NullString
 		var version sql.NullInt64
 		var body []byte
-		if err := rows.Scan(&sequence, &k, &name, &version, &body); err != nil {
+		if err := rows.Scan(&commitSequence, &k, &name, &version, &body); err != nil {
 			return nil, 0, err
 		}
 		if version.Valid {
 			list = append(list, store.Document{Key: store.Key{Kind: k.String, Name: name.String}, Version: uint64(version.Int64), Body: body})
 		}
 	}
-	return list, sequence, rows.Err()
+	return list, commitSequence, rows.Err()
 }
 
-func (e *engine) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {
+func (conns *connections) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {
 	if q.Kind == "" {
-		return e.listAll.QueryContext(ctx)
+		return conns.listAll.QueryContext(ctx)
 	}
 	kind, from, to := q.Range()
-	return e.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
+	return conns.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
 }
 
 // Limits on how much of the commit log one query reads for a watcher.
@@ -96,23 +96,25 @@ const queryLog = `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.
 	LEFT JOIN changes x ON x.sequence = c.sequence
 	ORDER BY c.sequence, x.position`
 
-func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
-	return s.feed.Watch(ctx, from)
+func (s *Store) Watch(ctx context.Context, afterSequence uint64) (store.Watcher, error) {
+	return s.feed.Watch(ctx, afterSequence)
 }
 
-// logBounds returns the sequence numbers of the newest commit and of the last pruned one (floor).
-func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
-	err = s.runRead(ctx, func(e *engine) error { return e.head.QueryRowContext(ctx).Scan(&newest, &floor) })
-	return newest, floor, cmp.Or(err, s.goneError())
+// logBounds returns the sequence numbers of the newest commit and of the last pruned commit.
+func (s *Store) logBounds(ctx context.Context) (newest, prunedThrough uint64, err error) {
+	err = s.runRead(ctx, func(conns *connections) error {
+		return conns.logBounds.QueryRowContext(ctx).Scan(&newest, &prunedThrough)
+	})
+	return newest, prunedThrough, cmp.Or(err, s.filesGoneError())
 }
 
 func (s *Store) readLog(ctx context.Context, afterSequence uint64) (commits []store.Commit, err error) {
-	err = s.runRead(ctx, func(e *engine) error {
-		rows, err := e.log.QueryContext(ctx, afterSequence, afterSequence+maxReadCommits)
+	err = s.runRead(ctx, func(conns *connections) error {
+		rows, err := conns.readLog.QueryContext(ctx, afterSequence, afterSequence+maxReadCommits)
 		if err != nil {
 			return err
 		}
-		commits, _, err = feed.Scan(rows, afterSequence, maxReadBytes)
+		commits, _, err = feed.ScanCommits(rows, afterSequence, maxReadBytes)
 		return errors.Join(err, rows.Close())
 	})
 	return commits, err

@@ -25,16 +25,14 @@ import (
 
 // Options configures Open. Only Path is required.
 type Options struct {
-	// Path is the database file. Its directory is created with mode 0700 if necessary, and also holds
-	// the lock, ballast and WAL files.
+	// Path is the database file. Its directory is created with mode 0700 if necessary.
 	Path string
-	// Ballast is the number of bytes reserved for deletes and essential writes on a full disk.
-	Ballast int64
+	// ReserveBytes is the disk space set aside for deletes and essential writes on a full disk.
+	ReserveBytes int64
 	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
 	Retention time.Duration
-	// LogBytes limits the total size of the document changes kept for watchers. Transaction IDs are
-	// kept regardless. The default is 64 MiB.
-	LogBytes int64
+	// MaxLogBytes limits the size of the document changes kept for watchers. The default is 64 MiB.
+	MaxLogBytes int64
 	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
 	// Log receives disk failures and recoveries.
@@ -49,7 +47,7 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.Retention = cmp.Or(o.Retention, store.Retention)
-	o.LogBytes = cmp.Or(o.LogBytes, 64<<20)
+	o.MaxLogBytes = cmp.Or(o.MaxLogBytes, 64<<20)
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -63,19 +61,19 @@ func (o Options) withDefaults() Options {
 type Store struct {
 	options     Options
 	files       *openFiles
-	ballast     *ballast // reserved disk space; owned by the writer goroutine after Open
+	reserve     *diskReserve // owned by the writer goroutine after Open
 	incarnation string
 	queue       *queue.Queue
 	feed        *feed.Feed
 	cancelFeed  context.CancelCauseFunc
 
-	// engineMu guards engine and files.wal. Queries and file checks hold it for reading.
-	engineMu sync.RWMutex
-	engine   *engine // nil while the database cannot be opened, and after Close
+	// connsMu guards conns and files.wal. Queries and file checks hold it for reading.
+	connsMu sync.RWMutex
+	conns   *connections // nil while the database cannot be opened, and after Close
 
 	// Owned by the writer goroutine after Open.
 	state       logState // as of the last commit
-	needsReopen bool     // a COMMIT failed on the current engine
+	needsReopen bool     // a COMMIT failed on the current connections
 	inDoubt     queue.InDoubtSet
 	walPages    int // estimated WAL growth since the last checkpoint request
 	// dataVersion is PRAGMA data_version, which changes when another connection commits.
@@ -122,7 +120,7 @@ func open(o Options) (_ *Store, err error) {
 	}
 	s := &Store{
 		options: o, files: &openFiles{path: o.Path, lock: lock},
-		ballast: newBallast(o),
+		reserve: newDiskReserve(o),
 		queue:   queue.New("the disk"), inDoubt: queue.InDoubtSet{},
 		gone:          make(chan struct{}),
 		checkpointDue: make(chan struct{}, 1),
@@ -139,9 +137,9 @@ func open(o Options) (_ *Store, err error) {
 
 // start opens the database and sets up watches. On a full disk it first frees the reserved space.
 func (s *Store) start() error {
-	e, p, err := s.acquireAndOpen()
-	if errors.Is(err, store.ErrFull) && s.ballast.releaseAll() {
-		e, p, err = s.acquireAndOpen()
+	conns, p, err := s.lockAndConnect()
+	if errors.Is(err, store.ErrFull) && s.reserve.releaseAll() {
+		conns, p, err = s.lockAndConnect()
 	}
 	if errors.Is(err, store.ErrFull) || isCorrupt(err) {
 		return s.withAdvice(err)
@@ -149,45 +147,45 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
-	s.engine, s.state, s.incarnation = e, p, p.incarnation
+	s.conns, s.state, s.incarnation = conns, p, p.incarnation
 	ctx, cancel := context.WithCancelCause(context.Background())
 	s.feed, s.cancelFeed = feed.New(ctx, p.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLog}), cancel
-	if err := s.ballast.allocate(); err != nil {
-		s.options.Log.Warn("cannot reserve disk space for the store; only deletes and essential writes are accepted", "path", s.ballast.path, "error", err)
+	if err := s.reserve.allocate(); err != nil {
+		s.options.Log.Warn("cannot reserve disk space for the store; only deletes and essential writes are accepted", "path", s.reserve.path, "error", err)
 	}
 	return nil
 }
 
-// acquireAndOpen locks the database file, creating it if necessary, and connects to it.
-func (s *Store) acquireAndOpen() (*engine, logState, error) {
-	if err := s.files.acquire(); err != nil {
+// lockAndConnect locks the database file, creating it if necessary, and connects to it.
+func (s *Store) lockAndConnect() (*connections, logState, error) {
+	if err := s.files.openAndLock(); err != nil {
 		return nil, logState{}, err
 	}
-	return s.openEngine()
+	return s.openConnections()
 }
 
-// openEngine connects to the already locked database, and remembers its write-ahead log files.
-func (s *Store) openEngine() (*engine, logState, error) {
-	e, p, err := connect(s.options)
+// openConnections connects to the already locked database, and remembers its write-ahead log files.
+func (s *Store) openConnections() (*connections, logState, error) {
+	conns, p, err := connect(s.options)
 	if err != nil {
 		return nil, logState{}, diagnoseError(s.options.Path, err)
 	}
-	if err := errors.Join(s.files.trackWAL(), s.initDataVersion(e)); err != nil {
-		return nil, logState{}, errors.Join(err, e.close())
+	if err := errors.Join(s.files.trackWAL(), s.initDataVersion(conns)); err != nil {
+		return nil, logState{}, errors.Join(err, conns.close())
 	}
-	return e, p, nil
+	return conns, p, nil
 }
 
 // Incarnation returns the random ID that the store was given when it was created.
 func (s *Store) Incarnation() string { return s.incarnation }
 
-func (s *Store) Guarantee() store.Guarantee {
-	return store.Guarantee{Engine: "sqlite", Description: "survives a crash and power loss, but not the loss of its disk"}
+func (s *Store) Durability() store.Durability {
+	return store.Durability{Engine: "sqlite", Description: "survives a crash and power loss, but not the loss of its disk"}
 }
 
-// Full reports whether the disk was full at the last write. If so, the store accepts only deletions
-// and transactions that set [store.Apply.Essential].
-func (s *Store) Full() bool { return s.ballast.full.Load() }
+// DiskFull reports whether the disk was full at the last write. If so, the store accepts only
+// deletions and transactions that set [store.Transaction.Essential].
+func (s *Store) DiskFull() bool { return s.reserve.diskFull.Load() }
 
 // Close waits for any commit in progress, closes the database and releases its locks.
 func (s *Store) Close() error {
@@ -197,11 +195,11 @@ func (s *Store) Close() error {
 		s.cancelFeed(store.ErrClosed)
 		s.queue.Close()
 		<-s.writerDone
-		s.engineMu.Lock()
-		defer s.engineMu.Unlock()
-		if s.engine != nil {
-			err = s.engine.close()
-			s.engine = nil
+		s.connsMu.Lock()
+		defer s.connsMu.Unlock()
+		if s.conns != nil {
+			err = s.conns.close()
+			s.conns = nil
 		}
 		err = errors.Join(err, s.files.close())
 	})
@@ -212,19 +210,19 @@ func (s *Store) Close() error {
 }
 
 // runRead calls read with the open database connections, and records any corruption it reports.
-func (s *Store) runRead(ctx context.Context, read func(*engine) error) error {
+func (s *Store) runRead(ctx context.Context, read func(*connections) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	s.engineMu.RLock()
-	defer s.engineMu.RUnlock()
+	s.connsMu.RLock()
+	defer s.connsMu.RUnlock()
 	if s.isClosed() {
 		return store.ErrClosed
 	}
-	if s.engine == nil {
+	if s.conns == nil {
 		return errors.New("the database is unavailable because it could not be reopened")
 	}
-	err := read(s.engine)
+	err := read(s.conns)
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}

@@ -68,7 +68,7 @@ func TestClose_LeavesSingleDatabaseFile(t *testing.T) {
 
 func TestStore_FilesArePrivate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "data")
-	s := mustOpen(t, Options{Path: filepath.Join(dir, "store.db"), Ballast: 1 << 20})
+	s := mustOpen(t, Options{Path: filepath.Join(dir, "store.db"), ReserveBytes: 1 << 20})
 	if _, err := s.Apply(t.Context(), putRequest("a")); err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestStore_FilesArePrivate(t *testing.T) {
 }
 
 func TestPrune_BoundsBytesAndKeepsApplyIDs(t *testing.T) {
-	s := mustOpen(t, Options{Path: filepath.Join(t.TempDir(), "store.db"), LogBytes: 1000})
+	s := mustOpen(t, Options{Path: filepath.Join(t.TempDir(), "store.db"), MaxLogBytes: 1000})
 	for i := range 200 {
 		if _, err := s.Apply(t.Context(), putRequest(fmt.Sprintf("a%03d", i))); err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func TestPrune_BoundsBytesAndKeepsApplyIDs(t *testing.T) {
 		t.Fatalf("got %v, want too old", err)
 	}
 	var counted, recorded int64
-	err = s.engine.writer.QueryRowContext(t.Context(), "SELECT (SELECT sum(length(body)) FROM changes), log_bytes FROM head").Scan(&counted, &recorded)
+	err = s.conns.writer.QueryRowContext(t.Context(), "SELECT (SELECT sum(length(body)) FROM changes), log_bytes FROM head").Scan(&counted, &recorded)
 	if err != nil || counted != recorded || counted > 1000 || counted < 500 {
 		t.Fatalf("the log has %d bytes, recorded %d: %v", counted, recorded, err)
 	}
@@ -112,7 +112,7 @@ func TestPrune_BoundsBytesAndKeepsApplyIDs(t *testing.T) {
 	s.feed.Reset(200) // forces reads from the database
 	for want := uint64(196); want <= 200; want++ {
 		c, err := w.Next(t.Context())
-		if err != nil || c.Sequence != want || c.ApplyID != fmt.Sprintf("a%03d", want-1) || len(c.Changes) != 1 {
+		if err != nil || c.Sequence != want || c.TransactionID != fmt.Sprintf("a%03d", want-1) || len(c.Changes) != 1 {
 			t.Fatalf("got %+v, %v", c, err)
 		}
 	}
@@ -142,8 +142,8 @@ func TestWatch_CatchesUpInBatches(t *testing.T) {
 	defer w.Close()
 	for want := uint64(1); want <= n; want++ {
 		c, err := w.Next(t.Context())
-		if err != nil || c.Sequence != want || len(c.Changes) != 1 || c.Changes[0].Name != c.ApplyID {
-			t.Fatalf("got %d of %s, %v; want %d", c.Sequence, c.ApplyID, err, want)
+		if err != nil || c.Sequence != want || len(c.Changes) != 1 || c.Changes[0].Name != c.TransactionID {
+			t.Fatalf("got %d of %s, %v; want %d", c.Sequence, c.TransactionID, err, want)
 		}
 	}
 }

@@ -14,71 +14,71 @@ import (
 
 // statements holds the prepared statements of the write connection.
 type statements struct {
-	getApplied, get, put, remove            *sql.Stmt
-	commit, change, head                    *sql.Stmt
-	listCommits, pruneCommits, pruneChanges *sql.Stmt
+	getCommit, get, put, remove              *sql.Stmt
+	insertCommit, insertChange, saveLogState *sql.Stmt
+	listCommits, pruneCommits, pruneChanges  *sql.Stmt
 }
 
 // queries maps SQL text to the field for its prepared statement.
 func (s *statements) queries() map[string]**sql.Stmt {
 	return map[string]**sql.Stmt{
-		`SELECT sequence, digest FROM commits WHERE apply_id = ?`:                              &s.getApplied,
+		`SELECT sequence, digest FROM commits WHERE apply_id = ?`:                              &s.getCommit,
 		`SELECT version, body FROM documents WHERE kind = ? AND name = ?`:                      &s.get,
 		`INSERT OR REPLACE INTO documents (kind, name, version, body) VALUES (?, ?, ?, ?)`:     &s.put,
 		`DELETE FROM documents WHERE kind = ? AND name = ?`:                                    &s.remove,
-		`INSERT INTO commits (sequence, apply_id, digest, at, bytes) VALUES (?, ?, ?, ?, ?)`:   &s.commit,
-		`INSERT INTO changes (sequence, position, kind, name, body) VALUES (?, ?, ?, ?, ?)`:    &s.change,
-		`UPDATE head SET sequence = ?, floor = ?, log_bytes = ?`:                               &s.head,
+		`INSERT INTO commits (sequence, apply_id, digest, at, bytes) VALUES (?, ?, ?, ?, ?)`:   &s.insertCommit,
+		`INSERT INTO changes (sequence, position, kind, name, body) VALUES (?, ?, ?, ?, ?)`:    &s.insertChange,
+		`UPDATE head SET sequence = ?, floor = ?, log_bytes = ?`:                               &s.saveLogState,
 		`SELECT sequence, at, bytes FROM commits WHERE sequence > ? ORDER BY sequence LIMIT ?`: &s.listCommits,
 		`DELETE FROM commits WHERE sequence <= ?`:                                              &s.pruneCommits,
 		`DELETE FROM changes WHERE sequence <= ?`:                                              &s.pruneChanges,
 	}
 }
 
-// transaction holds the uncommitted state of a batch of write requests in one SQL transaction.
-type transaction struct {
+// batchTx is the in-memory state of one SQL transaction, which commits a batch of write requests.
+type batchTx struct {
 	*statements
-	ctx     context.Context
-	state   logState
-	now     int64 // milliseconds since 1970
-	commits []store.Commit
+	ctx       context.Context
+	state     logState
+	nowMillis int64 // Unix time
+	commits   []store.Commit
 }
 
 // apply executes one write request. It checks all conditions before writing, so a conflict needs no
 // rollback. If diskFull is set, it accepts only deletions and requests marked Essential.
-func (t *transaction) apply(r *queue.Request, diskFull bool) (store.Result, error) {
-	if result, found, err := t.findApplied(r); found || err != nil {
+func (t *batchTx) apply(r *queue.Request, diskFull bool) (store.Result, error) {
+	if result, found, err := t.findCommitted(r); found || err != nil {
 		return result, err
 	}
-	if err := r.Apply.CheckVersions(t.lookup); err != nil {
+	if err := r.Txn.CheckVersions(t.lookup); err != nil {
 		return store.Result{}, err
 	}
-	if diskFull && !r.Apply.Essential && !r.Apply.OnlyDeletes() {
+	if diskFull && !r.Txn.Essential && !r.Txn.OnlyDeletes() {
 		return store.Result{}, errSpaceReserved
 	}
 	sequence := t.state.sequence + 1
-	c := store.Commit{Sequence: sequence, ApplyID: r.Apply.ID}
-	for _, w := range r.Apply.Writes {
+	c := store.Commit{Sequence: sequence, TransactionID: r.Txn.ID}
+	for _, w := range r.Txn.Writes {
 		if err := t.writeOne(&c, w); err != nil {
 			return store.Result{}, err
 		}
 	}
-	size := int64(r.Bytes())
-	if _, err := t.commit.ExecContext(t.ctx, sequence, r.Apply.ID, r.Digest[:], t.now, size); err != nil {
+	size := int64(r.BodyBytes())
+	if _, err := t.insertCommit.ExecContext(t.ctx, sequence, r.Txn.ID, r.Digest[:], t.nowMillis, size); err != nil {
 		return store.Result{}, err
 	}
 	t.state.sequence = sequence
 	t.state.logBytes += size
-	t.state.oldest = cmp.Or(t.state.oldest, t.now)
+	t.state.oldestMillis = cmp.Or(t.state.oldestMillis, t.nowMillis)
 	t.commits = append(t.commits, c)
 	return store.Result{Sequence: sequence}, nil
 }
 
-// findApplied returns the original result if a request with r's ID has already been committed.
-func (t *transaction) findApplied(r *queue.Request) (_ store.Result, found bool, _ error) {
+// findCommitted returns the original result if a request with r's ID has already been committed.
+func (t *batchTx) findCommitted(r *queue.Request) (_ store.Result, found bool, _ error) {
 	var sequence uint64
 	var digest []byte
-	err := t.getApplied.QueryRowContext(t.ctx, r.Apply.ID).Scan(&sequence, &digest)
+	err := t.getCommit.QueryRowContext(t.ctx, r.Txn.ID).Scan(&sequence, &digest)
 	if errors.Is(err, sql.ErrNoRows) {
 		return store.Result{}, false, nil
 	}
@@ -91,7 +91,7 @@ func (t *transaction) findApplied(r *queue.Request) (_ store.Result, found bool,
 	return store.Result{Sequence: sequence, Repeated: true}, true, nil
 }
 
-func (t *transaction) lookup(key store.Key) (store.Document, error) {
+func (t *batchTx) lookup(key store.Key) (store.Document, error) {
 	d := store.Document{Key: key}
 	err := t.get.QueryRowContext(t.ctx, key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -101,7 +101,7 @@ func (t *transaction) lookup(key store.Key) (store.Document, error) {
 }
 
 // writeOne executes w and appends the resulting change, if any, to c.
-func (t *transaction) writeOne(c *store.Commit, w store.Write) error {
+func (t *batchTx) writeOne(c *store.Commit, w store.Write) error {
 	change := store.Change{Document: store.Document{Key: w.Key, Version: c.Sequence, Body: w.Body}, Deleted: w.Delete}
 	var body any = string(w.Body)
 	if w.Delete {
@@ -116,21 +116,21 @@ func (t *transaction) writeOne(c *store.Commit, w store.Write) error {
 	} else if _, err := t.put.ExecContext(t.ctx, w.Kind, w.Name, c.Sequence, body); err != nil {
 		return err
 	}
-	if _, err := t.change.ExecContext(t.ctx, c.Sequence, len(c.Changes), w.Kind, w.Name, body); err != nil {
+	if _, err := t.insertChange.ExecContext(t.ctx, c.Sequence, len(c.Changes), w.Kind, w.Name, body); err != nil {
 		return err
 	}
 	c.Changes = append(c.Changes, change)
 	return nil
 }
 
-// finish prunes the commit log and saves the log's new bounds and size in the head table.
-func (t *transaction) finish(o Options) error {
+// pruneAndSaveLogState prunes the commit log and stores the log's new bounds and size.
+func (t *batchTx) pruneAndSaveLogState(o Options) error {
 	if err := t.pruneByAge(o); err != nil {
 		return err
 	}
 	if err := t.pruneBySize(o); err != nil {
 		return err
 	}
-	_, err := t.head.ExecContext(t.ctx, t.state.sequence, t.state.floor, t.state.logBytes)
+	_, err := t.saveLogState.ExecContext(t.ctx, t.state.sequence, t.state.prunedThrough, t.state.logBytes)
 	return err
 }

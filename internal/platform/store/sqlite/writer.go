@@ -10,17 +10,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// Apply commits the transaction a. It returns store.ErrUnknown only if one of these interrupts the
-// commit: ctx is done; the disk fails and the database cannot be reopened; or the files are removed
-// (also store.ErrGone). Retries may return it too, until the outcome can be looked up.
-func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
-	return s.queue.Apply(ctx, a)
+// Apply commits txn. It returns store.ErrUnknown if cancellation, a disk failure or removal of the
+// store's files leaves the commit unconfirmed. Retries may also return that error.
+func (s *Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, error) {
+	return s.queue.Apply(ctx, txn)
 }
 
 // runWriter commits batches until the queue is closed.
 func (s *Store) runWriter() {
 	defer close(s.writerDone)
-	idle := time.NewTicker(checkInterval)
+	idle := time.NewTicker(fileCheckInterval)
 	defer idle.Stop()
 	for {
 		batch, closed := s.queue.NextBatch(idle.C)
@@ -47,12 +46,12 @@ func (s *Store) writeBatch(batch []*queue.Request) {
 			return
 		}
 	}
-	if s.ballast.restore() {
+	if s.reserve.restore() {
 		s.options.Log.Info("the store's disk has free space again", "path", s.options.Path)
 	}
 	err := s.tryBatch(batch)
-	if errors.Is(err, store.ErrFull) && !s.ballast.full.Load() {
-		s.options.Log.Error("the store's disk is full; only deletes and essential writes are accepted until space is freed", "path", s.options.Path, "ballast_freed", s.ballast.release())
+	if errors.Is(err, store.ErrFull) && !s.reserve.diskFull.Load() {
+		s.options.Log.Error("the store's disk is full; only deletes and essential writes are accepted until space is freed", "path", s.options.Path, "ballast_freed", s.reserve.releaseMost())
 		err = s.tryBatch(batch)
 	}
 	var failed *commitError
@@ -64,11 +63,11 @@ func (s *Store) writeBatch(batch []*queue.Request) {
 	}
 }
 
-// failBatch fails every request of a batch that wrote nothing. A request whose earlier attempt may
-// have been committed gets store.ErrUnknown again.
+// failBatch fails every request of a batch that wrote nothing. A retry of a request that may already
+// have been committed fails with store.ErrUnknown.
 func (s *Store) failBatch(batch []*queue.Request, cause error) {
 	for _, r := range batch {
-		if s.inDoubt[r.Apply.ID] {
+		if s.inDoubt[r.Txn.ID] {
 			s.failInDoubt(r, cause)
 			continue
 		}
@@ -83,21 +82,21 @@ func (s *Store) failUnwritten(r *queue.Request, cause error) {
 
 // failInDoubt fails a request that may have been committed.
 func (s *Store) failInDoubt(r *queue.Request, cause error) {
-	s.inDoubt.Add(r.Apply.ID)
+	s.inDoubt.Add(r.Txn.ID)
 	s.failRequest(r, fmt.Errorf("%w: %w", store.ErrUnknown, s.withAdvice(cause)))
 }
 
-// failRequest completes r with err. It logs the request's ID instead of adding it to the error.
+// failRequest logs the failure and completes r with err.
 func (s *Store) failRequest(r *queue.Request, err error) {
-	s.options.Log.Debug("store write failed", "apply", r.Apply.ID, "error", err)
+	s.options.Log.Debug("store write failed", "apply", r.Txn.ID, "error", err)
 	r.Complete(store.Result{}, err)
 }
 
 // commitError reports a failed COMMIT, whose writes may still have reached the disk.
 type commitError struct{ cause error }
 
-func (e *commitError) Error() string { return "commit failed: " + e.cause.Error() }
-func (e *commitError) Unwrap() error { return e.cause }
+func (conns *commitError) Error() string { return "commit failed: " + conns.cause.Error() }
+func (conns *commitError) Unwrap() error { return conns.cause }
 
 // tryBatch runs the batch in one transaction and completes its requests. On error no request is
 // completed, and nothing was written unless the error is a commitError.
@@ -109,35 +108,35 @@ func (s *Store) tryBatch(batch []*queue.Request) error {
 	if err != nil {
 		return diagnoseError(s.options.Path, err)
 	}
-	lost := s.goneError()
+	lost := s.filesGoneError()
 	for i, r := range batch {
 		if responses[i].err == nil && lost != nil {
 			s.failInDoubt(r, lost)
 			continue
 		}
-		delete(s.inDoubt, r.Apply.ID) // the outcome is now known
+		delete(s.inDoubt, r.Txn.ID) // the outcome is now known
 		r.Complete(responses[i].result, responses[i].err)
 	}
 	return nil
 }
 
 // transact runs the batch in one SQL transaction and returns one response per request.
-func (s *Store) transact(batch []*queue.Request) ([]applyResponse, error) {
+func (s *Store) transact(batch []*queue.Request) ([]requestResult, error) {
 	ctx := context.Background() // one caller must not cancel the whole batch
-	e := s.engine
-	if err := e.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
+	conns := s.conns
+	if err := conns.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
 		return nil, err
 	}
-	t := &transaction{statements: &e.apply, ctx: ctx, state: s.state, now: s.options.Now().UnixMilli()}
+	t := &batchTx{statements: &conns.writeStmts, ctx: ctx, state: s.state, nowMillis: s.options.Now().UnixMilli()}
 	responses, err := s.applyAll(t, batch)
 	if err == nil && len(t.commits) > 0 {
-		err = t.finish(s.options)
+		err = t.pruneAndSaveLogState(s.options)
 	}
 	if err != nil || len(t.commits) == 0 {
-		e.rollback(ctx)
+		conns.rollback(ctx)
 		return responses, err
 	}
-	if err := s.commit(ctx, e); err != nil {
+	if err := s.commit(ctx, conns); err != nil {
 		return nil, err
 	}
 	s.state = t.state
@@ -152,35 +151,35 @@ func (s *Store) transact(batch []*queue.Request) ([]applyResponse, error) {
 
 // commit executes COMMIT. A full disk guarantees that nothing was written. Any other failure is a
 // commitError, because the WAL may contain the whole commit.
-func (s *Store) commit(ctx context.Context, e *engine) error {
-	err := e.exec(ctx, "COMMIT")
+func (s *Store) commit(ctx context.Context, conns *connections) error {
+	err := conns.exec(ctx, "COMMIT")
 	if err == nil {
 		return nil
 	}
-	e.rollback(ctx)
+	conns.rollback(ctx)
 	if err := classifyError(err); errors.Is(err, store.ErrFull) {
 		return err
 	}
 	return &commitError{cause: err}
 }
 
-type applyResponse struct {
+type requestResult struct {
 	result store.Result
 	err    error
 }
 
 // applyAll applies each request within t. A conflict fails only its own request, but a database error
 // fails the batch.
-func (s *Store) applyAll(t *transaction, batch []*queue.Request) ([]applyResponse, error) {
-	responses := make([]applyResponse, len(batch))
+func (s *Store) applyAll(t *batchTx, batch []*queue.Request) ([]requestResult, error) {
+	responses := make([]requestResult, len(batch))
 	for i, r := range batch {
-		result, err := t.apply(r, s.ballast.full.Load())
+		result, err := t.apply(r, s.reserve.diskFull.Load())
 		if errors.Is(err, errSpaceReserved) {
 			err = fmt.Errorf("%w; nothing was written", s.withAdvice(store.ErrFull))
 		} else if err != nil && store.AsConflict(err) == nil && !errors.Is(err, store.ErrInvalid) {
 			return nil, err
 		}
-		responses[i] = applyResponse{result: result, err: err}
+		responses[i] = requestResult{result: result, err: err}
 	}
 	return responses, nil
 }
@@ -189,8 +188,8 @@ var errSpaceReserved = errors.New("the remaining disk space is reserved for dele
 
 // resolveInDoubt finds out whether batch was written despite a failed COMMIT, by reopening the
 // database and looking up each request's ID. If that also fails, the requests get store.ErrUnknown.
-func (s *Store) resolveInDoubt(batch []*queue.Request, failed *commitError) {
-	cause := diagnoseError(s.options.Path, failed.cause)
+func (s *Store) resolveInDoubt(batch []*queue.Request, commitErr *commitError) {
+	cause := diagnoseError(s.options.Path, commitErr.cause)
 	s.needsReopen = true
 	s.options.Log.Error("a commit failed; reopening the store to check whether it was written", "path", s.options.Path, "error", cause)
 	err := s.reopen()
@@ -200,16 +199,15 @@ func (s *Store) resolveInDoubt(batch []*queue.Request, failed *commitError) {
 		}
 		return
 	}
-	t := &transaction{statements: &s.engine.apply, ctx: context.Background()}
+	t := &batchTx{statements: &s.conns.writeStmts, ctx: context.Background()}
 	for _, r := range batch {
 		s.resolveRequest(t, r, cause)
 	}
 }
 
-// resolveRequest handles r after a COMMIT failed with cause. It looks r up through t, and reports
-// success to r's caller if the write nevertheless reached the disk, or an error otherwise.
-func (s *Store) resolveRequest(t *transaction, r *queue.Request, cause error) {
-	result, found, err := t.findApplied(r)
+// resolveRequest completes r after a failed COMMIT. r succeeds if the database contains its write.
+func (s *Store) resolveRequest(t *batchTx, r *queue.Request, cause error) {
+	result, found, err := t.findCommitted(r)
 	if err == nil && found {
 		err = s.checkFiles()
 	}
@@ -217,7 +215,7 @@ func (s *Store) resolveRequest(t *transaction, r *queue.Request, cause error) {
 		s.failInDoubt(r, fmt.Errorf("%w (recovery failed: %w)", cause, err))
 		return
 	}
-	delete(s.inDoubt, r.Apply.ID)
+	delete(s.inDoubt, r.Txn.ID)
 	if !found {
 		s.failUnwritten(r, cause)
 		return
@@ -233,31 +231,31 @@ func (s *Store) reopen() error {
 	}
 	err := classifyError(probeWrite(s.options.Path))
 	if errors.Is(err, store.ErrFull) {
-		s.ballast.release()
+		s.reserve.releaseMost()
 	} else if err != nil {
 		return err
 	}
-	s.engineMu.Lock()
-	defer s.engineMu.Unlock()
-	if s.engine != nil {
-		// This engine has already failed.
-		_ = s.engine.close()
-		s.engine = nil
+	s.connsMu.Lock()
+	defer s.connsMu.Unlock()
+	if s.conns != nil {
+		// These connections have already failed.
+		_ = s.conns.close()
+		s.conns = nil
 		s.files.wal = nil
 	}
-	e, p, err := s.openEngine()
+	conns, p, err := s.openConnections()
 	if err != nil {
 		return err
 	}
-	err = e.exec(context.Background(), "UPDATE head SET recoveries = recoveries + 1")
+	err = conns.exec(context.Background(), "UPDATE head SET recoveries = recoveries + 1")
 	if err == nil && p.incarnation != s.incarnation {
 		err = fmt.Errorf("the database was replaced (new ID %s)", p.incarnation)
 	}
 	if err != nil {
 		s.files.wal = nil
-		return errors.Join(diagnoseError(s.options.Path, err), e.close())
+		return errors.Join(diagnoseError(s.options.Path, err), conns.close())
 	}
-	s.engine, s.state, s.needsReopen = e, p, false
+	s.conns, s.state, s.needsReopen = conns, p, false
 	s.feed.Reset(p.sequence)
 	return nil
 }

@@ -52,7 +52,7 @@ func testUnconditionalWrites(t *testing.T, h Harness) {
 	f.wantDocument("a", 0, "")
 	before := f.mustApply(put("b", 0, `1`))
 	noop := f.mustApply(unconditional(remove("a", 0)))
-	wantEqual(t, f.next(f.watch(before)), store.Commit{Sequence: noop, ApplyID: fmt.Sprintf("apply-%d", f.ids.Load())})
+	wantEqual(t, f.nextCommit(f.watch(before)), store.Commit{Sequence: noop, TransactionID: fmt.Sprintf("apply-%d", f.ids.Load())})
 }
 
 func testApplyIsAtomic(t *testing.T, h Harness) {
@@ -73,7 +73,7 @@ func testVersionPreconditions(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	lease := f.mustApply(put("lease", 0, `1`))
 	try := func(name string, checks ...store.Check) error {
-		_, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Checks: checks, Writes: []store.Write{put(name, 0, `1`)}})
+		_, err := f.Apply(f.ctx, store.Transaction{ID: f.nextTxnID(), Checks: checks, Writes: []store.Write{put(name, 0, `1`)}})
 		return err
 	}
 	present := store.Check{Key: key("thing", "lease"), Version: lease}
@@ -90,7 +90,7 @@ func testVersionPreconditions(t *testing.T, h Harness) {
 		}
 	}
 	f.wantDocument("b", 0, "")
-	if _, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Checks: []store.Check{present}}); err != nil {
+	if _, err := f.Apply(f.ctx, store.Transaction{ID: f.nextTxnID(), Checks: []store.Check{present}}); err != nil {
 		t.Fatalf("Apply with only checks: %v", err)
 	}
 }
@@ -201,7 +201,7 @@ func testBodiesArePreserved(t *testing.T, h Harness) {
 		v := f.mustApply(store.Write{Key: key("thing", name), Body: buf})
 		buf[0] = '#' // the store must copy its input
 		f.wantDocument(name, v, body)
-		wantEqual(t, string(f.next(w).Changes[0].Body), body)
+		wantEqual(t, string(f.nextCommit(w).Changes[0].Body), body)
 	}
 	list, _ := f.list("thing")
 	for i, body := range bodies {
@@ -222,9 +222,9 @@ func testInvalidApplyIsRejected(t *testing.T, h Harness) {
 		change(&w)
 		return []store.Write{good, w}
 	}
-	for name, a := range map[string]store.Apply{
+	for name, a := range map[string]store.Transaction{
 		"no ID":               {Writes: []store.Write{good}},
-		"ID too long":         {ID: strings.Repeat("x", store.MaxID+1), Writes: []store.Write{good}},
+		"ID too long":         {ID: strings.Repeat("x", store.MaxIDBytes+1), Writes: []store.Write{good}},
 		"no checks or writes": {ID: "x"},
 		"no kind":             {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "" })},
 		"invalid kind":        {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "A/b" })},

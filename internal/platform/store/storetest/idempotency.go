@@ -25,7 +25,7 @@ var idempotencyTests = map[string]func(*testing.T, Harness){
 
 func testRetryIsDeduplicated(t *testing.T, h Harness) {
 	f := openFixture(t, h)
-	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
+	a := store.Transaction{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil || first.Repeated {
 		t.Fatalf("first Apply = %+v, %v; want a new commit", first, err)
@@ -46,7 +46,7 @@ func testRetryIsDeduplicated(t *testing.T, h Harness) {
 
 func testRetryIsDeduplicatedAfterReopen(t *testing.T, h Harness) {
 	f := openFixture(t, h)
-	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
+	a := store.Transaction{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func testConcurrentRetriesCommitOnce(t *testing.T, h Harness) {
 	for i := range results {
 		wg.Go(func() {
 			var err error
-			results[i], err = f.Apply(f.ctx, store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}})
+			results[i], err = f.Apply(f.ctx, store.Transaction{ID: "once", Writes: []store.Write{put("a", 0, `1`)}})
 			if err != nil {
 				t.Errorf("apply: %v", err)
 			}
@@ -93,11 +93,11 @@ func testConcurrentRetriesCommitOnce(t *testing.T, h Harness) {
 
 func testReusedIDRejectsDifferentContent(t *testing.T, h Harness) {
 	f := openFixture(t, h)
-	base := store.Apply{ID: "once", Checks: []store.Check{{Key: key("thing", "none")}}, Writes: []store.Write{put("a", 0, `1`)}}
+	base := store.Transaction{ID: "once", Checks: []store.Check{{Key: key("thing", "none")}}, Writes: []store.Write{put("a", 0, `1`)}}
 	if _, err := f.Apply(f.ctx, base); err != nil {
 		t.Fatal(err)
 	}
-	for name, a := range map[string]store.Apply{
+	for name, a := range map[string]store.Transaction{
 		"other body":   {Checks: base.Checks, Writes: []store.Write{put("a", 0, `2`)}},
 		"other name":   {Checks: base.Checks, Writes: []store.Write{put("b", 0, `1`)}},
 		"other expect": {Checks: base.Checks, Writes: []store.Write{put("a", 1, `1`)}},
@@ -118,8 +118,8 @@ func testReusedIDRejectsDifferentContent(t *testing.T, h Harness) {
 func testArbitraryIDs(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	w := f.watch(0)
-	for i, id := range []string{"\x00", `\0`, `\\0`, "\\\x00", "a\nb", " a", "a ", "A", "a", "żółw", "'", strings.Repeat("é", store.MaxID/2)} {
-		a := store.Apply{ID: id, Writes: []store.Write{put(fmt.Sprint(i), 0, `1`)}}
+	for i, id := range []string{"\x00", `\0`, `\\0`, "\\\x00", "a\nb", " a", "a ", "A", "a", "żółw", "'", strings.Repeat("é", store.MaxIDBytes/2)} {
+		a := store.Transaction{ID: id, Writes: []store.Write{put(fmt.Sprint(i), 0, `1`)}}
 		first, err := f.Apply(f.ctx, a)
 		if err != nil || first.Repeated {
 			t.Fatalf("%q: %+v, %v", id, first, err)
@@ -129,14 +129,14 @@ func testArbitraryIDs(t *testing.T, h Harness) {
 			t.Fatalf("%q: %v", id, err)
 		}
 		wantEqual(t, second, store.Result{Sequence: first.Sequence, Repeated: true})
-		wantEqual(t, f.next(w).ApplyID, id)
+		wantEqual(t, f.nextCommit(w).TransactionID, id)
 	}
 }
 
 func testIDIsReusableAfterConflict(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `1`))
-	a := store.Apply{ID: "again", Writes: []store.Write{put("a", 0, `2`)}}
+	a := store.Transaction{ID: "again", Writes: []store.Write{put("a", 0, `2`)}}
 	if _, err := f.Apply(f.ctx, a); store.AsConflict(err) == nil {
 		t.Fatalf("got %v, want a conflict", err)
 	}
@@ -150,7 +150,7 @@ func testIDIsReusableAfterConflict(t *testing.T, h Harness) {
 func testIDRetention(t *testing.T, h Harness) {
 	clock := newClock()
 	f := openFixtureWith(t, h, Options{Now: clock.now})
-	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
+	a := store.Transaction{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil {
 		t.Fatal(err)
@@ -184,15 +184,14 @@ func testApplyTimeout(t *testing.T, h Harness) {
 	// Sequence numbers may have gaps, so count the commits: the 200th must be the last.
 	w := f.watch(0)
 	for range 199 {
-		f.next(w)
+		f.nextCommit(w)
 	}
-	wantEqual(t, f.next(w).Sequence, sequence)
+	wantEqual(t, f.nextCommit(w).Sequence, sequence)
 }
 
-// applyWithGrowingTimeout creates a document, retrying with the same apply ID and a longer timeout
-// until it succeeds.
+// applyWithGrowingTimeout creates a document, retrying with a longer timeout until it succeeds.
 func (f *fixture) applyWithGrowingTimeout(name string, timeout time.Duration) {
-	a := store.Apply{ID: "timeout-" + name, Writes: []store.Write{put(name, 0, `1`)}}
+	a := store.Transaction{ID: "timeout-" + name, Writes: []store.Write{put(name, 0, `1`)}}
 	unknown := false
 	for ; ; timeout = 2*timeout + 10*time.Microsecond {
 		ctx, cancel := context.WithTimeout(f.ctx, timeout)
@@ -221,7 +220,6 @@ func (f *fixture) applyWithGrowingTimeout(name string, timeout time.Duration) {
 	}
 }
 
-// fakeClock is a manually advanced clock.
 type fakeClock struct {
 	mu sync.Mutex
 	at time.Time

@@ -16,7 +16,7 @@ var lifecycleTests = map[string]func(*testing.T, Harness){
 	"Close_FailsLaterCalls":        testCallsFailAfterClose,
 	"Close_CompletesPendingWrites": testCloseUnderLoad,
 	"CanceledContext":              testCanceledContext,
-	"Open_SecondHandle":            testHandles,
+	"Open_SecondHandle":            testSecondOpen,
 }
 
 func testReopen(t *testing.T, h Harness) {
@@ -25,8 +25,8 @@ func testReopen(t *testing.T, h Harness) {
 	if len(incarnation) < 16 {
 		t.Fatalf("incarnation %q is too short to be random", incarnation)
 	}
-	if g := f.Guarantee(); g.Engine == "" || g.Description == "" {
-		t.Fatalf("Guarantee = %+v, want an engine and a description", g)
+	if g := f.Durability(); g.Engine == "" || g.Description == "" {
+		t.Fatalf("Durability = %+v, want an engine and a description", g)
 	}
 	v := f.mustApply(put("a", 0, `1`), put("b", 0, `1`))
 	f.mustApply(remove("b", v))
@@ -115,7 +115,7 @@ func testCanceledContext(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancel()
-	_, err := f.Apply(ctx, store.Apply{ID: f.nextID(), Writes: []store.Write{put("a", 0, `1`)}})
+	_, err := f.Apply(ctx, store.Transaction{ID: f.nextTxnID(), Writes: []store.Write{put("a", 0, `1`)}})
 	wantError(t, err, context.Canceled)
 	f.mustApply(put("b", 0, `1`))
 	f.wantDocument("a", 0, "")
@@ -127,8 +127,8 @@ func testCanceledContext(t *testing.T, h Harness) {
 	wantError(t, err, context.Canceled)
 }
 
-// testHandles checks that opening a store a second time either shares its documents or fails.
-func testHandles(t *testing.T, h Harness) {
+// testSecondOpen checks that opening a store a second time either shares its documents or fails.
+func testSecondOpen(t *testing.T, h Harness) {
 	one := openFixture(t, h)
 	v := one.mustApply(put("a", 0, `1`))
 	if !h.Shared {
@@ -147,10 +147,10 @@ func testHandles(t *testing.T, h Harness) {
 	w := two.watch(v)
 	two.wantDocument("a", v, `1`)
 	v2 := one.mustApply(put("a", v, `2`))
-	wantEqual(t, two.next(w).Sequence, v2)
+	wantEqual(t, two.nextCommit(w).Sequence, v2)
 	two.wantConflict(put("a", v, `3`))
 	if err := one.Close(); err != nil {
 		t.Fatal(err)
 	}
-	wantEqual(t, two.mustApply(put("a", v2, `3`)), two.next(w).Sequence)
+	wantEqual(t, two.mustApply(put("a", v2, `3`)), two.nextCommit(w).Sequence)
 }

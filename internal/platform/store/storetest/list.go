@@ -13,8 +13,8 @@ var listTests = map[string]func(*testing.T, Harness){
 	"List_PagesAreSeparateSnapshots": testListPagination,
 }
 
-// page returns the comma-separated names of the documents that match q, and List's sequence number.
-func (f *fixture) page(q store.Query) (string, uint64) {
+// listNames returns the matching documents' names, comma-separated, and List's sequence number.
+func (f *fixture) listNames(q store.Query) (string, uint64) {
 	f.Helper()
 	q.Kind = "thing"
 	docs, sequence, err := f.List(f.ctx, q)
@@ -45,7 +45,7 @@ func testListFiltersAndOrder(t *testing.T, h Harness) {
 		{Prefix: "b", After: "a", Limit: 5}: "b",
 		{After: "a", Limit: 2}:              "a ,a%",
 	} {
-		if got, sequence := f.page(q); got != want || sequence != newest {
+		if got, sequence := f.listNames(q); got != want || sequence != newest {
 			t.Errorf("%+v: got %q at %d, want %q at %d", q, got, sequence, want, newest)
 		}
 	}
@@ -58,9 +58,9 @@ func testListFiltersAndOrder(t *testing.T, h Harness) {
 func testListPagination(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	v := f.mustApply(put("b", 0, "1"), put("c", 0, "1"), put("d", 0, "1"), put("f", 0, "1"))
-	first, from := f.page(store.Query{Limit: 2})
+	first, from := f.listNames(store.Query{Limit: 2})
 	changed := f.mustApply(put("a", 0, "1"), remove("c", v), remove("d", v), put("e", 0, "1"))
-	second, at := f.page(store.Query{After: "c", Limit: 2})
+	second, at := f.listNames(store.Query{After: "c", Limit: 2})
 	wantEqual(t, []any{first, second, at}, []any{"b,c", "e,f", changed})
-	wantEqual(t, f.next(f.watch(from)).Sequence, changed)
+	wantEqual(t, f.nextCommit(f.watch(from)).Sequence, changed)
 }

@@ -19,34 +19,34 @@ var propertyTests = map[string]func(*testing.T, Harness){
 // model is a minimal reference implementation of store.Store.
 type model struct {
 	documents map[store.Key]store.Document
-	applied   map[string]store.Apply // committed requests, by apply ID
-	sequences map[string]uint64      // commit sequences, by apply ID
-	sequence  uint64                 // sequence number of the newest commit
+	applied   map[string]store.Transaction // committed transactions, by ID
+	sequences map[string]uint64            // commit sequence numbers, by transaction ID
+	sequence  uint64                       // sequence number of the newest commit
 }
 
-// apply runs transaction a on the model and returns the expected outcome, such as "done" or
-// "repeated". next is the sequence number that the real store assigned, if it committed a.
-func (m *model) apply(a store.Apply, next uint64) (outcome string) {
-	if earlier, ok := m.applied[a.ID]; ok {
-		if reflect.DeepEqual(earlier, a) {
+// apply runs txn on the model and returns the expected result, such as "done" or "repeated".
+// assignedSequence is the sequence number that the real store gave the commit, if any.
+func (m *model) apply(txn store.Transaction, assignedSequence uint64) (result string) {
+	if earlier, ok := m.applied[txn.ID]; ok {
+		if reflect.DeepEqual(earlier, txn) {
 			return "repeated"
 		}
 		return "invalid"
 	}
-	for _, c := range a.Checks {
+	for _, c := range txn.Checks {
 		if m.documents[c.Key].Version != c.Version {
 			return "conflict on " + c.Key.String()
 		}
 	}
-	for _, w := range a.Writes {
+	for _, w := range txn.Writes {
 		version := m.documents[w.Key].Version
 		if !w.Unconditional && (version != w.Expect || w.Delete && version == 0) {
 			return "conflict on " + w.Key.String()
 		}
 	}
-	m.sequence = next
-	m.applied[a.ID], m.sequences[a.ID] = a, m.sequence
-	for _, w := range a.Writes {
+	m.sequence = assignedSequence
+	m.applied[txn.ID], m.sequences[txn.ID] = txn, m.sequence
+	for _, w := range txn.Writes {
 		if w.Delete {
 			delete(m.documents, w.Key)
 		} else {
@@ -78,25 +78,25 @@ func testMatchesReferenceModel(t *testing.T, h Harness) {
 		runs++
 		kind := fmt.Sprintf("run-%d", runs)
 		_, start := f.list(kind)
-		m := &model{documents: map[store.Key]store.Document{}, applied: map[string]store.Apply{}, sequences: map[string]uint64{}, sequence: start}
+		m := &model{documents: map[store.Key]store.Document{}, applied: map[string]store.Transaction{}, sequences: map[string]uint64{}, sequence: start}
 		for range rapid.IntRange(1, 25).Draw(rt, "applies") {
-			a := drawApply(rt, m, kind)
+			txn := drawTxn(rt, m, kind)
 			before := m.sequence
-			r, err := f.Apply(f.ctx, a)
-			want := m.apply(a, r.Sequence)
+			r, err := f.Apply(f.ctx, txn)
+			want := m.apply(txn, r.Sequence)
 			if got := describeResult(r, err); got != want {
-				rt.Fatalf("%+v: got %s, want %s", a, got, want)
+				rt.Fatalf("%+v: got %s, want %s", txn, got, want)
 			}
-			if want == "done" && r.Sequence <= before || err == nil && r.Sequence != m.sequences[a.ID] {
-				rt.Fatalf("%+v: %s with incorrect sequence %d (previous commit %d, original commit %d)", a, want, r.Sequence, before, m.sequences[a.ID])
+			if want == "done" && r.Sequence <= before || err == nil && r.Sequence != m.sequences[txn.ID] {
+				rt.Fatalf("%+v: %s with incorrect sequence %d (previous commit %d, original commit %d)", txn, want, r.Sequence, before, m.sequences[txn.ID])
 			}
 		}
-		compare(rt, f, m, kind, start)
+		checkMatchesModel(rt, f, m, kind, start)
 	})
 }
 
-// compare checks that a List of kind, and a watch from sequence start, both match the model.
-func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
+// checkMatchesModel checks that both listing and watching the store yield the model's documents.
+func checkMatchesModel(rt *rapid.T, f *fixture, m *model, kind string, startSequence uint64) {
 	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
 	if err != nil || sequence != m.sequence {
 		rt.Fatalf("List sequence = %d, want %d (error: %v)", sequence, m.sequence, err)
@@ -105,13 +105,13 @@ func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 	if !maps.EqualFunc(asMap(list), m.documents, equal) {
 		rt.Fatalf("List = %v, want %v", list, m.documents)
 	}
-	w, err := f.Watch(f.ctx, start)
+	w, err := f.Watch(f.ctx, startSequence)
 	if err != nil {
 		rt.Fatal(err)
 	}
 	defer w.Close()
-	got := NewMirror()
-	for got.Sequence = start; got.Sequence < m.sequence; {
+	got := NewReplica()
+	for got.Sequence = startSequence; got.Sequence < m.sequence; {
 		c, err := w.Next(f.ctx)
 		if err != nil {
 			rt.Fatal(err)
@@ -125,8 +125,8 @@ func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 	}
 }
 
-// drawApply generates a random transaction on a few documents, usually expecting their versions in m.
-func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
+// drawTxn generates a random transaction. Most of its expected versions match the model.
+func drawTxn(rt *rapid.T, m *model, kind string) store.Transaction {
 	names := rapid.SampledFrom([]string{"a", "b", "c"})
 	version := func(k store.Key) uint64 {
 		if rapid.IntRange(0, 4).Draw(rt, "stale") == 0 {
@@ -134,10 +134,10 @@ func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
 		}
 		return m.documents[k].Version
 	}
-	a := store.Apply{ID: fmt.Sprintf("%s-%d", kind, rapid.IntRange(0, 40).Draw(rt, "id"))}
+	txn := store.Transaction{ID: fmt.Sprintf("%s-%d", kind, rapid.IntRange(0, 40).Draw(rt, "id"))}
 	for _, name := range rapid.SliceOfNDistinct(names, 0, 2, rapid.ID[string]).Draw(rt, "checks") {
 		k := key(kind, name)
-		a.Checks = append(a.Checks, store.Check{Key: k, Version: version(k)})
+		txn.Checks = append(txn.Checks, store.Check{Key: k, Version: version(k)})
 	}
 	for _, name := range rapid.SliceOfNDistinct(names, 1, 3, rapid.ID[string]).Draw(rt, "writes") {
 		k := key(kind, name)
@@ -145,7 +145,7 @@ func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
 		if w.Delete = rapid.IntRange(0, 3).Draw(rt, "delete") == 0; !w.Delete {
 			w.Body = fmt.Append(nil, rapid.IntRange(0, 9).Draw(rt, "body"))
 		}
-		a.Writes = append(a.Writes, w)
+		txn.Writes = append(txn.Writes, w)
 	}
-	return a
+	return txn
 }

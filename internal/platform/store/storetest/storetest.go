@@ -74,12 +74,11 @@ func remove(name string, expectedVersion uint64) store.Write {
 	return store.Write{Key: key("thing", name), Expect: expectedVersion, Delete: true}
 }
 
-// nextID returns an unused transaction ID.
-func (f *fixture) nextID() string { return fmt.Sprintf("apply-%d", f.ids.Add(1)) }
+func (f *fixture) nextTxnID() string { return fmt.Sprintf("apply-%d", f.ids.Add(1)) }
 
 // tryApply commits the writes in a new transaction and returns the commit's sequence number.
 func (f *fixture) tryApply(writes ...store.Write) (uint64, error) {
-	r, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Writes: writes})
+	r, err := f.Apply(f.ctx, store.Transaction{ID: f.nextTxnID(), Writes: writes})
 	return r.Sequence, err
 }
 
@@ -138,7 +137,7 @@ func (f *fixture) watch(afterSequence uint64) store.Watcher {
 	return w
 }
 
-func (f *fixture) next(w store.Watcher) store.Commit {
+func (f *fixture) nextCommit(w store.Watcher) store.Commit {
 	f.Helper()
 	c, err := w.Next(f.ctx)
 	if err != nil {

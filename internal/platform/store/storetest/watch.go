@@ -32,18 +32,18 @@ func testWatch(t *testing.T, h Harness) {
 		return store.Change{Document: store.Document{Key: key("thing", name), Version: v, Body: []byte(body)}}
 	}
 	gone := store.Change{Document: store.Document{Key: key("thing", "b"), Version: v2}, Deleted: true}
-	first := store.Commit{Sequence: v1, ApplyID: "apply-1", Changes: []store.Change{doc("b", v1, `1`), doc("a", v1, `1`)}}
-	second := store.Commit{Sequence: v2, ApplyID: "apply-2", Changes: []store.Change{doc("a", v2, `2`), gone}}
-	wantEqual(t, f.next(w), first)
-	wantEqual(t, f.next(w), second)
-	wantEqual(t, f.next(f.watch(v1)), second)
+	first := store.Commit{Sequence: v1, TransactionID: "apply-1", Changes: []store.Change{doc("b", v1, `1`), doc("a", v1, `1`)}}
+	second := store.Commit{Sequence: v2, TransactionID: "apply-2", Changes: []store.Change{doc("a", v2, `2`), gone}}
+	wantEqual(t, f.nextCommit(w), first)
+	wantEqual(t, f.nextCommit(w), second)
+	wantEqual(t, f.nextCommit(f.watch(v1)), second)
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
 	f = openFixture(t, h)
 	w = f.watch(0)
-	wantEqual(t, f.next(w), first)
-	wantEqual(t, f.next(w), second)
+	wantEqual(t, f.nextCommit(w), first)
+	wantEqual(t, f.nextCommit(w), second)
 }
 
 func testWatchWaits(t *testing.T, h Harness) {
@@ -84,10 +84,10 @@ func testWatchResumes(t *testing.T, h Harness) {
 		}
 		writing.Go(func() { writeAtRandom(handle, rand.New(rand.NewPCG(1, uint64(i))), perWriter) })
 	}
-	mirrors := make([]*Mirror, 6)
-	for i := range mirrors {
-		mirrors[i] = NewMirror()
-		watching.Go(func() { mirrors[i].watchUntil(f, rand.New(rand.NewPCG(2, uint64(i))), lastKnown, &last) })
+	replicas := make([]*Replica, 6)
+	for i := range replicas {
+		replicas[i] = NewReplica()
+		watching.Go(func() { replicas[i].watchUntil(f, rand.New(rand.NewPCG(2, uint64(i))), lastKnown, &last) })
 	}
 	writing.Wait()
 	list, sequence := f.list("")
@@ -98,7 +98,7 @@ func testWatchResumes(t *testing.T, h Harness) {
 	if t.Failed() {
 		return
 	}
-	for _, got := range mirrors {
+	for _, got := range replicas {
 		wantEqual(t, got.Documents, asMap(list))
 		wantEqual(t, got.Commits, writers*perWriter)
 	}
@@ -106,16 +106,16 @@ func testWatchResumes(t *testing.T, h Harness) {
 
 // writeAtRandom makes n random commits to the fixture's store, and fails the test on error.
 func writeAtRandom(f *fixture, r *rand.Rand, n int) {
-	if err := WriteAtRandom(f.ctx, f, f.nextID, r, n); err != nil {
+	if err := WriteAtRandom(f.ctx, f, f.nextTxnID, r, n); err != nil {
 		f.Errorf("writer: %v", err)
 	}
 }
 
 // WriteAtRandom makes n random commits that create, update and delete a few documents of kind
-// "thing". It retries after conflicts and ErrUnknown. id must return unique apply IDs.
-func WriteAtRandom(ctx context.Context, s store.Store, id func() string, r *rand.Rand, n int) error {
+// "thing". It retries after conflicts and ErrUnknown. newID must return unique transaction IDs.
+func WriteAtRandom(ctx context.Context, s store.Store, newID func() string, r *rand.Rand, n int) error {
 	for done := 0; done < n; {
-		a := store.Apply{ID: id()}
+		a := store.Transaction{ID: newID()}
 		for _, i := range r.Perm(6)[:1+r.IntN(3)] {
 			w, err := randomWrite(ctx, s, r, fmt.Sprint(i))
 			if err != nil {
@@ -149,18 +149,18 @@ func randomWrite(ctx context.Context, s store.Store, r *rand.Rand, name string) 
 	return w, nil
 }
 
-// Mirror is a copy of a store's documents, maintained from watched commits.
-type Mirror struct {
+// Replica is a copy of a store's documents, maintained from watched commits.
+type Replica struct {
 	Documents map[store.Key]store.Document
 	Sequence  uint64 // sequence number of the last commit added
 	Commits   int    // number of commits added
 }
 
-// NewMirror returns an empty Mirror at sequence zero.
-func NewMirror() *Mirror { return &Mirror{Documents: map[store.Key]store.Document{}} }
+// NewReplica returns a Replica with no documents.
+func NewReplica() *Replica { return &Replica{Documents: map[store.Key]store.Document{}} }
 
 // Add applies a commit. It returns an error if the commit is out of order or inconsistent.
-func (m *Mirror) Add(c store.Commit) error {
+func (m *Replica) Add(c store.Commit) error {
 	if c.Sequence <= m.Sequence {
 		return fmt.Errorf("commit %d was delivered after commit %d", c.Sequence, m.Sequence)
 	}
@@ -182,9 +182,9 @@ func (m *Mirror) Add(c store.Commit) error {
 	return nil
 }
 
-// watchUntil copies commits from s into m up to sequence number *last, restarting the watch at
-// random. Another goroutine sets *last and then closes lastKnown.
-func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{}, last *uint64) {
+// watchUntil adds the store's commits to m, restarting the watch at random. It stops at
+// *finalSequence, which is valid only once finalKnown is closed.
+func (m *Replica) watchUntil(s *fixture, r *rand.Rand, finalKnown <-chan struct{}, finalSequence *uint64) {
 	for {
 		w, err := s.Watch(s.ctx, m.Sequence)
 		if err != nil {
@@ -193,8 +193,8 @@ func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{},
 		}
 		for range 1 + r.IntN(30) {
 			select {
-			case <-lastKnown:
-				if m.Sequence >= *last {
+			case <-finalKnown:
+				if m.Sequence >= *finalSequence {
 					w.Close()
 					return
 				}
@@ -203,8 +203,8 @@ func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{},
 			c, err := w.Next(s.ctx)
 			if err == nil {
 				select {
-				case <-lastKnown:
-					if c.Sequence > *last { // the extra commit that unblocks watchers
+				case <-finalKnown:
+					if c.Sequence > *finalSequence { // the extra commit that unblocks watchers
 						w.Close()
 						return
 					}
@@ -243,8 +243,8 @@ func testWatchRejectsPrunedSequence(t *testing.T, h Harness) {
 	wantEqual(t, len(list), 3)
 	w := f.watch(sequence)
 	next := f.mustApply(put("d", 0, `1`))
-	wantEqual(t, f.next(w).Sequence, next)
-	wantEqual(t, f.next(f.watch(last-1)).Sequence, last)
+	wantEqual(t, f.nextCommit(w).Sequence, next)
+	wantEqual(t, f.nextCommit(f.watch(last-1)).Sequence, last)
 }
 
 func testWatchFailsAfterFallingBehind(t *testing.T, h Harness) {
@@ -252,7 +252,7 @@ func testWatchFailsAfterFallingBehind(t *testing.T, h Harness) {
 	f := openFixtureWith(t, h, Options{Now: clock.now})
 	w := f.watch(0)
 	first := f.mustApply(put("a", 0, `1`))
-	wantEqual(t, f.next(w).Sequence, first)
+	wantEqual(t, f.nextCommit(w).Sequence, first)
 	f.mustApply(put("b", 0, `1`))
 	// Write enough to overflow the engine's cache of recent commits.
 	for i := range 600 {
@@ -284,18 +284,18 @@ func testListThenWatch(t *testing.T, h Harness) {
 	for i := range 4 {
 		writing.Go(func() { writeAtRandom(f, rand.New(rand.NewPCG(3, uint64(i))), 100) })
 	}
-	var mirrors []*Mirror
+	var replicas []*Replica
 	var watchers []store.Watcher
 	for range 50 {
 		list, sequence := f.list("")
-		mirrors = append(mirrors, &Mirror{Documents: asMap(list), Sequence: sequence})
+		replicas = append(replicas, &Replica{Documents: asMap(list), Sequence: sequence})
 		watchers = append(watchers, f.watch(sequence))
 	}
 	writing.Wait()
 	list, last := f.list("")
-	for i, got := range mirrors {
+	for i, got := range replicas {
 		for got.Sequence < last {
-			if err := got.Add(f.next(watchers[i])); err != nil {
+			if err := got.Add(f.nextCommit(watchers[i])); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -11,11 +11,11 @@ import (
 )
 
 func TestTemplateDigest_CoversEveryWireField(t *testing.T) {
-	p := prototest.Newer(t, &pb.Template{})
+	p := prototest.FillAsNewerServer(t, &pb.Template{})
 	p.ProtoReflect().SetUnknown(nil)
 	mac := hmac.New(sha256.New, []byte("key"))
 	mac.Write(prototest.Bytes(t, p))
-	if got, want := Template(p).Digest("key"), fmt.Sprintf("sha256:%x", mac.Sum(nil)); got != want {
+	if got, want := TemplateFromProto(p).Digest("key"), fmt.Sprintf("sha256:%x", mac.Sum(nil)); got != want {
 		t.Errorf("digest = %s, want %s", got, want)
 	}
 }

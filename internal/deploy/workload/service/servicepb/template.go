@@ -1,4 +1,4 @@
-// Package servicepb converts deployment records to and from protobuf messages.
+// Package servicepb converts revision templates to and from protobuf messages.
 package servicepb
 
 import (
@@ -18,8 +18,8 @@ func TemplateProto(t service.Template) *pb.Template {
 	}
 }
 
-// Template converts a template from its protobuf form. A nil message yields the zero value.
-func Template(p *pb.Template) service.Template {
+// TemplateFromProto converts a template from its protobuf form. A nil message yields the zero value.
+func TemplateFromProto(p *pb.Template) service.Template {
 	t := service.Template{
 		Command: wire.NilIfEmpty(p.GetCommand()), Artifact: p.GetArtifact(), Dir: p.GetDir(),
 		ReadyPath: p.GetReadyPath(), User: p.GetUser(), Concurrency: int(p.GetConcurrency()),

@@ -22,7 +22,7 @@ func TestTemplate_RoundTrip(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := servicepb.Template(roundTrip(t, servicepb.TemplateProto(tmpl), new(pb.Template)))
+			got := servicepb.TemplateFromProto(roundTrip(t, servicepb.TemplateProto(tmpl), new(pb.Template)))
 			if diff := cmp.Diff(tmpl, got); diff != "" {
 				t.Errorf("round trip mismatch (-want +got):\n%s", diff)
 			}

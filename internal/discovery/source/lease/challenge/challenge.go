@@ -30,13 +30,14 @@ const (
 	challengePath = "/.well-known/fairlead/"
 	challengeTTL  = 10 * time.Minute
 	fetchTimeout  = 5 * time.Second
-	// maxChallenges limits the open challenges. See Verifier.evict.
+	// maxChallenges limits how many challenges may await verification.
 	maxChallenges = 1000
 )
 
-// Verifier issues and checks challenges. It is safe for concurrent use.
+// Verifier checks that a registrant controls the address that it registers, by challenging it to
+// serve random text there over HTTP. It is safe for concurrent use.
 type Verifier struct {
-	// AllowLoopback lets workloads register loopback addresses, which operators always may.
+	// AllowLoopback lets any identity register a loopback address. By default, only operators may.
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
@@ -49,8 +50,8 @@ type Verifier struct {
 // challenge is a pending proof that a registrant controls an address.
 type challenge struct {
 	registration lease.Registration
-	content      string    // random text that the address must serve
-	since        time.Time // when it was issued
+	content      string // random text that the address must serve
+	issuedAt     time.Time
 }
 
 // Issue opens a challenge: the address must serve content at path. The content is independent of
@@ -59,13 +60,13 @@ func (v *Verifier) Issue(r lease.Registration) (token, path, content string) {
 	random := make([]byte, 32)
 	_, _ = rand.Read(random) // never fails
 	token = hex.EncodeToString(random[:16])
-	c := challenge{registration: r, content: hex.EncodeToString(random[16:]), since: time.Now()}
+	c := challenge{registration: r, content: hex.EncodeToString(random[16:]), issuedAt: time.Now()}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.open == nil {
 		v.open = map[string]challenge{}
 	}
-	maps.DeleteFunc(v.open, func(_ string, x challenge) bool { return time.Since(x.since) > challengeTTL })
+	maps.DeleteFunc(v.open, func(_ string, x challenge) bool { return time.Since(x.issuedAt) > challengeTTL })
 	if len(v.open) >= maxChallenges {
 		v.evict()
 	}
@@ -89,7 +90,7 @@ func (v *Verifier) Verify(ctx context.Context, registrant identity.ID, token str
 	return nil
 }
 
-// evict drops the oldest challenge of the registrant that has the most.
+// evict drops the oldest challenge of the registrant with the most open challenges.
 func (v *Verifier) evict() {
 	counts := map[string]int{} // by registrant
 	for _, x := range v.open {
@@ -98,7 +99,7 @@ func (v *Verifier) evict() {
 	victim := ""
 	for t, x := range v.open {
 		y := v.open[victim]
-		if n := counts[x.registration.Registrant] - counts[y.registration.Registrant]; victim == "" || n > 0 || n == 0 && x.since.Before(y.since) {
+		if n := counts[x.registration.Registrant] - counts[y.registration.Registrant]; victim == "" || n > 0 || n == 0 && x.issuedAt.Before(y.issuedAt) {
 			victim = t
 		}
 	}
@@ -110,8 +111,8 @@ func (v *Verifier) consume(token string, r lease.Registration) (challenge, error
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	c, open := v.open[token]
-	if !open || c.registration != r || time.Since(c.since) > challengeTTL {
-		return c, errcode.New(errcode.Invalid, "register without a challenge to get a new one", "the challenge is unknown, has expired or belongs to another registration")
+	if !open || c.registration != r || time.Since(c.issuedAt) > challengeTTL {
+		return c, errcode.New(errcode.Invalid, "register without a challenge to get a new one", "the address ownership challenge is unknown, has expired or belongs to another registration")
 	}
 	delete(v.open, token)
 	return c, nil

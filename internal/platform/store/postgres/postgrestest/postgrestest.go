@@ -34,7 +34,7 @@ type Server struct {
 	settings   []string            // NAME=VALUE
 	process    *exec.Cmd           // nil while stopped
 	exited     chan error          // receives the process's exit status
-	output     *output
+	output     *serverLog
 }
 
 // Start starts a server with the given NAME=VALUE settings, and removes it when the test finishes.
@@ -93,7 +93,6 @@ func newUnstartedServer(settings []string) (*Server, error) {
 	}, nil
 }
 
-// findBinDir returns the directory that contains the PostgreSQL binaries.
 func findBinDir() (string, error) {
 	if path, err := exec.LookPath("initdb"); err == nil {
 		if path, err = filepath.EvalSymlinks(path); err == nil && isFile(filepath.Join(filepath.Dir(path), "postgres")) {
@@ -172,7 +171,7 @@ func (s *Server) Start() error {
 	}
 	c := s.Command("postgres", args...)
 	c.SysProcAttr.Setpgid = true // do not receive signals from the terminal
-	s.output = &output{ready: make(chan struct{})}
+	s.output = &serverLog{ready: make(chan struct{})}
 	c.Stdout, c.Stderr = s.output, s.output
 	if err := c.Start(); err != nil {
 		return fmt.Errorf("cannot start a server: %w", err)
@@ -296,8 +295,8 @@ func (s *Server) Remove() error {
 	return errors.Join(s.stopWith(syscall.SIGQUIT), os.RemoveAll(s.Dir))
 }
 
-// output buffers the tail of a server's log and detects when the server is ready.
-type output struct {
+// serverLog buffers the tail of a server's log and detects when the server is ready.
+type serverLog struct {
 	mu    sync.Mutex
 	text  []byte
 	once  sync.Once
@@ -306,7 +305,7 @@ type output struct {
 
 const maxOutputBytes = 64 << 10
 
-func (o *output) Write(b []byte) (int, error) {
+func (o *serverLog) Write(b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.text = append(o.text, b...)
@@ -319,7 +318,7 @@ func (o *output) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (o *output) String() string {
+func (o *serverLog) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return string(o.text)

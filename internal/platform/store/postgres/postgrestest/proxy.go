@@ -9,12 +9,11 @@ import (
 	"testing"
 )
 
-// Cut specifies how many bytes the proxy forwards before it closes a connection. A negative count
-// means no limit.
-type Cut struct {
+// Cutoff is how many bytes the proxy forwards before it closes a connection. Negative is unlimited.
+type Cutoff struct {
 	FromClient int
 	FromServer int
-	// Refuse makes the proxy refuse new connections after the cut, until Allow is called.
+	// Refuse makes the proxy refuse new connections after the cutoff, until ClearFaults is called.
 	Refuse bool
 }
 
@@ -28,11 +27,11 @@ type Proxy struct {
 	running  sync.WaitGroup
 
 	mu        sync.Mutex
-	links     map[*proxiedConn]bool // open connections
-	armed     bool                  // whether cut is in effect
-	cut       Cut
-	target    *proxiedConn // the first connection on which a client sent data after Arm
-	forwarded Cut          // bytes forwarded on target
+	conns     map[*proxiedConn]bool // open connections
+	armed     bool                  // whether cutoff is in effect
+	cutoff    Cutoff
+	target    *proxiedConn                         // the connection to which cutoff applies
+	forwarded struct{ FromClient, FromServer int } // bytes forwarded on target
 	refusing  bool
 }
 
@@ -53,7 +52,7 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 	p := &Proxy{
 		URL:    fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", l.Addr()),
 		socket: filepath.Join(s.Dir, ".s.PGSQL.5432"), listener: l,
-		links: map[*proxiedConn]bool{},
+		conns: map[*proxiedConn]bool{},
 	}
 	p.running.Go(p.accept)
 	t.Cleanup(p.close)
@@ -64,45 +63,45 @@ func (p *Proxy) close() {
 	_ = p.listener.Close() // stops accept
 	p.mu.Lock()
 	p.refusing = true
-	for l := range p.links {
+	for l := range p.conns {
 		l.close()
 	}
 	p.mu.Unlock()
 	p.running.Wait()
 }
 
-// Arm schedules a connection failure: the proxy picks the next connection on which a client sends
-// data, and closes it after forwarding the number of bytes that c allows.
-func (p *Proxy) Arm(c Cut) {
+// ScheduleCutoff applies the byte limits in c to the next connection on which a client sends data.
+func (p *Proxy) ScheduleCutoff(c Cutoff) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.armed, p.cut, p.target, p.forwarded = true, c, nil, Cut{}
+	p.armed, p.cutoff, p.target = true, c, nil
+	p.forwarded.FromClient, p.forwarded.FromServer = 0, 0
 }
 
-// Forwarded returns the bytes sent in each direction on the connection that Arm chose to break.
-func (p *Proxy) Forwarded() Cut {
+// ForwardedBytes returns the bytes forwarded on the connection that ScheduleCutoff selected.
+func (p *Proxy) ForwardedBytes() (fromClient, fromServer int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.forwarded
+	return p.forwarded.FromClient, p.forwarded.FromServer
 }
 
 // DisconnectAll closes all open connections.
 func (p *Proxy) DisconnectAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for l := range p.links {
+	for l := range p.conns {
 		l.close()
 	}
 }
 
-// Allow cancels any pending connection failure and accepts new connections again.
-func (p *Proxy) Allow() {
+// ClearFaults cancels any scheduled cutoff and accepts new connections again.
+func (p *Proxy) ClearFaults() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refusing, p.armed = false, false
 }
 
-// Refuse closes new connections until Allow is called.
+// Refuse closes new connections until ClearFaults is called.
 func (p *Proxy) Refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -133,30 +132,30 @@ func (p *Proxy) forward(client net.Conn) error {
 		l.close()
 		return errors.New("refused")
 	}
-	p.links[l] = true
+	p.conns[l] = true
 	p.running.Go(func() { p.copy(l, l.client, l.server, true) })
 	p.running.Go(func() { p.copy(l, l.server, l.client, false) })
 	return nil
 }
 
-func (p *Proxy) copy(l *proxiedConn, from, to net.Conn, fromClient bool) {
+func (p *Proxy) copy(l *proxiedConn, src, dst net.Conn, fromClient bool) {
 	defer func() {
 		l.close()
 		p.mu.Lock()
-		delete(p.links, l)
+		delete(p.conns, l)
 		p.mu.Unlock()
 	}()
 	for b := make([]byte, 32<<10); ; {
-		n, err := from.Read(b)
-		pass, cut := p.allowed(l, n, fromClient)
-		if _, e := to.Write(b[:pass]); e != nil || err != nil || cut {
+		n, err := src.Read(b)
+		pass, cut := p.applyCutoff(l, n, fromClient)
+		if _, e := dst.Write(b[:pass]); e != nil || err != nil || cut {
 			return
 		}
 	}
 }
 
-// allowed returns how many of n bytes to forward, and whether to close the connection afterwards.
-func (p *Proxy) allowed(l *proxiedConn, n int, fromClient bool) (pass int, cut bool) {
+// applyCutoff returns how many of n bytes to forward, and whether to then close the connection.
+func (p *Proxy) applyCutoff(l *proxiedConn, n int, fromClient bool) (pass int, cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.armed && p.target == nil && fromClient && n > 0 {
@@ -165,13 +164,13 @@ func (p *Proxy) allowed(l *proxiedConn, n int, fromClient bool) (pass int, cut b
 	if p.target != l || !p.armed {
 		return n, false
 	}
-	limit, forwarded := p.cut.FromServer, &p.forwarded.FromServer
+	limit, forwarded := p.cutoff.FromServer, &p.forwarded.FromServer
 	if fromClient {
-		limit, forwarded = p.cut.FromClient, &p.forwarded.FromClient
+		limit, forwarded = p.cutoff.FromClient, &p.forwarded.FromClient
 	}
 	if cut = limit >= 0 && *forwarded+n >= limit; cut {
 		n = limit - *forwarded
-		p.refusing = p.refusing || p.cut.Refuse
+		p.refusing = p.refusing || p.cutoff.Refuse
 		p.armed = false
 	}
 	*forwarded += n

@@ -1,0 +1,392 @@
+package controller
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// storeCache is a decoded in-memory copy of the store, always consistent as of one commit.
+type storeCache struct {
+	digestKey string // HMAC key for hashing revision settings
+
+	mu       sync.Mutex
+	sequence uint64
+	// routesSequence is the sequence number of the last commit that changed the route table.
+	routesSequence uint64
+	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
+	revokedSlots   map[string][]routetable.SlotRange       // slots barred from traffic, by service
+	gateways       map[string]service.Doc[service.Gateway] // by name
+	hosts          map[string]service.Doc[fleet.Host]      // by name
+	claims         map[string]string                       // owning service by DNS name
+	corrupt        map[store.Key]string                    // decode errors of records that belong to no service
+	dirty          map[string]bool                         // services changed since the last takeDirty
+	routesChanged  notify.Broadcast                        // notified when routesSequence changes
+	wake           chan struct{}                           // signals the reconciler to take the dirty services
+	watchers       map[string]chan struct{}                // by service; closed on its next change
+
+	revokedHosts    map[string]bool // hosts whose identity was revoked; only grows (ADR 0030)
+	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
+}
+
+func newStoreCache(digestKey string) *storeCache {
+	return &storeCache{
+		digestKey:    digestKey,
+		wake:         make(chan struct{}, 1),
+		revokedSlots: map[string][]routetable.SlotRange{},
+		services:     map[string]*service.Snapshot{},
+		gateways:     map[string]service.Doc[service.Gateway]{},
+		hosts:        map[string]service.Doc[fleet.Host]{},
+		claims:       map[string]string{},
+		corrupt:      map[store.Key]string{},
+		dirty:        map[string]bool{},
+		watchers:     map[string]chan struct{}{},
+
+		revokedHosts:    map[string]bool{},
+		onExcludedHosts: map[string]bool{},
+	}
+}
+
+// load replaces the cache's contents with a full copy of the store, read at the given sequence.
+func (sc *storeCache) load(documents []store.Document, sequence uint64) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	for name := range sc.services {
+		sc.markChangedLocked(name)
+	}
+	before := sc.services
+	sc.services = map[string]*service.Snapshot{}
+	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
+	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
+	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
+	for _, d := range documents {
+		u.addDocument(d)
+	}
+	sc.sequence = sequence
+	clear(sc.revokedSlots)
+	clear(sc.onExcludedHosts)
+	sc.updateRevokedSlotsLocked(u.edited)
+	sc.routesSequence = sequence
+	sc.routesChanged.Notify()
+	sc.commitLocked(u)
+}
+
+// apply updates the cache with the next commit and reports which kinds of records it changed.
+func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
+	for _, change := range commit.Changes {
+		routes = routes || change.Kind == service.KindRoutes
+		gateways = gateways || change.Kind == service.KindGateway
+		_, revoked := revokedHost(change.Key)
+		hosts = hosts || revoked || change.Kind == service.KindHost
+		u.removeDocument(change.Key)
+		if !change.Deleted {
+			u.addDocument(change.Document)
+		}
+	}
+	sc.sequence = commit.Sequence
+	if hosts { // a host may have been retired or revoked
+		routes = sc.updateRevokedSlotsLocked(sc.services) || routes
+	}
+	routes = sc.updateRevokedSlotsLocked(u.edited) || routes
+	if routes {
+		sc.routesSequence = commit.Sequence
+		sc.routesChanged.Notify()
+	}
+	sc.commitLocked(u)
+	return routes, gateways, hosts
+}
+
+// commitLocked installs the edited snapshots and marks their services as changed.
+func (sc *storeCache) commitLocked(u *cacheUpdate) {
+	for name, s := range u.edited {
+		if sc.services[name] = s; s.Empty() {
+			delete(sc.services, name)
+		}
+		sc.markChangedLocked(name)
+	}
+}
+
+func (sc *storeCache) markChangedLocked(serviceName string) {
+	sc.dirty[serviceName] = true
+	if ch, ok := sc.watchers[serviceName]; ok {
+		close(ch)
+		delete(sc.watchers, serviceName)
+	}
+}
+
+// snapshot returns a service's records. It never returns nil.
+func (sc *storeCache) snapshot(name string) *service.Snapshot {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if s := sc.services[name]; s != nil {
+		return s
+	}
+	return &service.Snapshot{Service: name}
+}
+
+// serviceChanged returns a channel that is closed when the service's records next change.
+func (sc *storeCache) serviceChanged(name string) <-chan struct{} {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	ch, ok := sc.watchers[name]
+	if !ok {
+		ch = make(chan struct{})
+		sc.watchers[name] = ch
+	}
+	return ch
+}
+
+// serviceSnapshots returns the records of every service, in unspecified order.
+func (sc *storeCache) serviceSnapshots() []*service.Snapshot {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.Collect(maps.Values(sc.services))
+}
+
+// takeDirty returns the services that are queued for reconciliation, and empties the queue.
+func (sc *storeCache) takeDirty() []*service.Snapshot {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	out := make([]*service.Snapshot, 0, len(sc.dirty))
+	for name := range sc.dirty {
+		s := sc.services[name]
+		if s == nil {
+			s = &service.Snapshot{Service: name}
+		}
+		out = append(out, s)
+	}
+	clear(sc.dirty)
+	return out
+}
+
+// gatewayRecords returns the registered gateways, sorted by name.
+func (sc *storeCache) gatewayRecords() (out []service.Gateway) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(sc.gateways)) {
+		out = append(out, sc.gateways[name].Value)
+	}
+	return out
+}
+
+func (sc *storeCache) gatewayRecord(name string) service.Doc[service.Gateway] {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.gateways[name]
+}
+
+func (sc *storeCache) hostRecord(name string) service.Doc[fleet.Host] {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.hosts[name]
+}
+
+func (sc *storeCache) drainingHosts() map[string]bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	var out map[string]bool
+	for name, h := range sc.hosts {
+		if h.Value.Draining && !h.Value.Retired {
+			if out == nil {
+				out = map[string]bool{}
+			}
+			out[name] = true
+		}
+	}
+	return out
+}
+
+func (sc *storeCache) isHostRetired(host string) bool { return sc.hostRecord(host).Value.Retired }
+
+// corruptRecords returns the decode errors of records that belong to no service.
+func (sc *storeCache) corruptRecords() map[store.Key]string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return maps.Clone(sc.corrupt)
+}
+
+func (sc *storeCache) hostNames() []string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.Collect(maps.Keys(sc.hosts))
+}
+
+// publishedRoutes returns all published routes and the store sequence of their last change. A service
+// whose routes record is corrupt keeps its last known good route, or is omitted if it has none.
+func (sc *storeCache) publishedRoutes() ([]routetable.Route, uint64) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	out := make([]routetable.Route, 0, len(sc.services))
+	for _, s := range sc.services {
+		if r, ok := publishedRoute(s); ok {
+			r.Revoked = sc.revokedSlots[s.Service]
+			out = append(out, r)
+		}
+	}
+	return out, sc.routesSequence
+}
+
+// publishedRoute returns the service's route table entry. It returns false if the route is unknown,
+// or is being held back because the store was restored from a backup.
+func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
+	if s.Routes.Exists() {
+		r := s.Routes.Value.Current
+		r.Sequence = s.Routes.Version
+		return r, !s.Routes.Value.Withheld
+	}
+	r, known := s.FallbackRoute()
+	r.Sequence = corruptRoutesVersion(s)
+	return r, known
+}
+
+// corruptRoutesVersion returns the store version of the service's corrupt routes record. It returns
+// zero if that record is intact or absent.
+func corruptRoutesVersion(s *service.Snapshot) uint64 {
+	for _, b := range s.Corrupt {
+		if b.Kind == service.KindRoutes {
+			return b.Version
+		}
+	}
+	return 0
+}
+
+// markAllDirty queues every service for reconciliation.
+func (sc *storeCache) markAllDirty() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	for name := range sc.services {
+		sc.dirty[name] = true
+	}
+}
+
+// countSlotsOn counts the slots placed on a host, including those that are marked to stop.
+func (sc *storeCache) countSlotsOn(host string) int {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	n := 0
+	for _, s := range sc.services {
+		for _, r := range s.Revisions {
+			for _, slot := range slices.Concat(r.Value.Slots, r.Value.Leaving) {
+				if slot.Host == host {
+					n++
+				}
+			}
+		}
+	}
+	return n
+}
+
+// markDirty queues the service for reconciliation.
+func (sc *storeCache) markDirty(name string) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.dirty[name] = true
+}
+
+// lastSequence returns the sequence number of the last store commit in the cache.
+func (sc *storeCache) lastSequence() uint64 {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.sequence
+}
+
+func (sc *storeCache) wakeReconciler() { notify.Signal(sc.wake) }
+
+// updateRevokedSlotsLocked recomputes which of the services' slots are barred from traffic. It
+// reports whether the route table changes as a result.
+func (sc *storeCache) updateRevokedSlotsLocked(services map[string]*service.Snapshot) (changed bool) {
+	for name, s := range services {
+		route, _ := publishedRoute(s)
+		revoked, evicted := s.RevokedSlots(route, sc.isHostExcludedLocked)
+		changed = changed || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name]
+		if sc.onExcludedHosts[name] = evicted; !evicted {
+			delete(sc.onExcludedHosts, name)
+		}
+		if sc.revokedSlots[name] = revoked; revoked == nil {
+			delete(sc.revokedSlots, name)
+		}
+	}
+	return changed
+}
+
+// isHostExcludedLocked reports whether an operator has retired the host or revoked its identity.
+func (sc *storeCache) isHostExcludedLocked(host string) bool {
+	return sc.hosts[host].Value.Retired || sc.revokedHosts[host]
+}
+
+func (sc *storeCache) copyRevokedHosts() map[string]bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return maps.Clone(sc.revokedHosts)
+}
+
+// revokedHostPrefix starts the name of a host's revocation record.
+const revokedHostPrefix = "host."
+
+// revokedHost returns the host's name if k is the key of a host's revocation record.
+func revokedHost(k store.Key) (string, bool) {
+	name, ok := strings.CutPrefix(k.Name, revokedHostPrefix)
+	return name, ok && k.Kind == service.KindRevoked
+}
+
+// State gives other leader tasks read access to deployments. It is safe for concurrent use.
+type State struct{ cache *storeCache }
+
+// State returns read access to the leader's deployment records. Call it only from a leader task that
+// is run by the same elector as the controller.
+func (c *Controller) State() State { return State{c.latestTerm.Load().cache} }
+
+// Routes returns the published routes and the number of the store commit that last changed them.
+func (s State) Routes() ([]routetable.Route, uint64) { return s.cache.publishedRoutes() }
+
+// RoutesChanged returns a channel that is closed when Routes next changes.
+func (s State) RoutesChanged() <-chan struct{} { return s.cache.routesChanged.Wait() }
+
+// HasService reports whether any record of the service exists.
+func (s State) HasService(service string) bool { return !s.cache.snapshot(service).Empty() }
+
+// IsActive reports whether the service exists and is not being deleted.
+func (s State) IsActive(service string) bool {
+	d := s.cache.snapshot(service).Desired
+	return d.Exists() && !d.Value.Deleted
+}
+
+// StoppingSlots returns the slot IDs of the service's instances that are marked to be stopped.
+func (s State) StoppingSlots(service string) (slots []string) {
+	for _, r := range s.cache.snapshot(service).Revisions {
+		for _, slot := range r.Value.Leaving {
+			slots = append(slots, slot.ID)
+		}
+	}
+	return slots
+}
+
+// IsHostExcluded reports whether the host is barred from traffic because it was revoked or retired.
+func (s State) IsHostExcluded(host string) bool {
+	s.cache.mu.Lock()
+	defer s.cache.mu.Unlock()
+	return s.cache.isHostExcludedLocked(host)
+}
+
+// HasInstancesOnExcludedHosts reports whether a revision in the service's routes still has an
+// instance on a revoked or retired host. A change in the result also triggers RoutesChanged.
+func (s State) HasInstancesOnExcludedHosts(service string) bool {
+	s.cache.mu.Lock()
+	defer s.cache.mu.Unlock()
+	return s.cache.onExcludedHosts[service]
+}
+
+// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
+func (s State) ReadyPath(service, revision string) string {
+	return s.cache.snapshot(service).Revision(revision).Value.Template.ReadyPath
+}

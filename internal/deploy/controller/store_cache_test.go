@@ -1,0 +1,103 @@
+package controller
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// testCache is a storeCache to which the test applies commits directly.
+type testCache struct {
+	t *testing.T
+	*storeCache
+	at uint64
+}
+
+func (u *testCache) document(kind string, v any) store.Document {
+	u.t.Helper()
+	body, err := json.Marshal(v)
+	if text, ok := v.(string); ok {
+		body, err = []byte(text), nil
+	}
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	u.at++
+	return store.Document{Key: store.Key{Kind: kind, Name: "hello"}, Version: u.at, Body: body}
+}
+
+func (u *testCache) commit(kind string, v any) {
+	u.t.Helper()
+	d := u.document(kind, v)
+	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: d}}})
+}
+
+// routesText describes the published routes of hello.
+func (u *testCache) routesText() string {
+	for _, r := range first(u.publishedRoutes()) {
+		if r.Service == "hello" {
+			return service.RouteText(r)
+		}
+	}
+	return "unknown"
+}
+
+func first(all []routetable.Route, _ uint64) []routetable.Route { return all }
+
+// Corrupt routes fall back to the last readable version. Without one they are unknown, not empty.
+func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
+	plan := func(revision string) routetable.Route {
+		return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+	}
+	const corrupt = `{"service":`
+	u := &testCache{t: t, storeCache: newStoreCache("")}
+	u.commit(service.KindDesired, service.Desired{Service: "hello", Generation: 1})
+	u.commit(service.KindCatalog, service.Catalog{Service: "hello"})
+	u.commit(service.KindRoutes, service.Routes{Service: "hello", Current: plan("hello-00001")})
+	u.commit(service.KindRoutes, corrupt)
+	if got := u.routesText(); got != "100% to hello-00001" {
+		t.Errorf("routes after corruption = %s, want the last readable ones", got)
+	}
+	u.commit(service.KindRoutes, corrupt+"{")
+	if got := u.routesText(); got != "100% to hello-00001" {
+		t.Errorf("routes after a second corruption = %s, want the last readable ones", got)
+	}
+	s := u.snapshot("hello")
+	if problem, reached := s.Reachability(&service.World{}).MayRouteToRevision("hello-00001"); !reached {
+		t.Errorf("the routed revision is considered unreachable: %s", problem)
+	}
+	if got := s.CorruptRoutesMessage(); !strings.Contains(got, "routes of hello (version 5) cannot be read") || !strings.Contains(got, "100% to hello-00001") {
+		t.Errorf("unexpected CorruptRoutesMessage: %s", got)
+	}
+
+	// The fallback survives a reload within the term. A new leader has none, and treats the routes as
+	// unverified.
+	all := []store.Document{u.document(service.KindDesired, service.Desired{Service: "hello", Generation: 1}), u.document(service.KindCatalog, service.Catalog{Service: "hello"}), u.document(service.KindRoutes, corrupt)}
+	u.load(all, u.at)
+	if got := u.routesText(); got != "100% to hello-00001" {
+		t.Errorf("routes after a reload = %s, want the last readable ones", got)
+	}
+	next := &testCache{t: t, storeCache: newStoreCache(""), at: u.at}
+	next.load(all, u.at)
+	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").RoutesUnverified(&service.World{}) {
+		t.Errorf("routes on a new leader = %s, want unknown and unverified", got)
+	}
+	if got := next.snapshot("hello").CorruptRoutesMessage(); !strings.Contains(got, "cached routes") {
+		t.Errorf("unexpected CorruptRoutesMessage: %s", got)
+	}
+	// The catalog's traffic also serves as a fallback.
+	next.commit(service.KindCatalog, service.Catalog{Service: "hello", Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
+	if got := next.routesText(); got != "100% to hello-00001" {
+		t.Errorf("routes = %s, want the catalog's", got)
+	}
+	// A deleted record has no fallback.
+	u.at++
+	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes, Name: "hello"}}, Deleted: true}}})
+	if got := u.routesText(); got != "unknown" || u.snapshot("hello").CorruptRoutesMessage() != "" {
+		t.Errorf("routes after deletion = %s, want unknown", got)
+	}
+}

@@ -1,0 +1,134 @@
+package controller
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// cacheUpdate is an update of the storeCache in progress. It copies each service's snapshot before
+// changing it, because readers may still hold the original.
+type cacheUpdate struct {
+	cache    *storeCache
+	original map[string]*service.Snapshot // by service; read-only
+	edited   map[string]*service.Snapshot // by service; mutable copies
+}
+
+// previousRoute returns the last route of the service that was decoded successfully before this
+// update, or nil if there is none.
+func (u *cacheUpdate) previousRoute(serviceName string) *routetable.Route {
+	switch s := u.original[serviceName]; {
+	case s == nil:
+		return nil
+	case s.Routes.Exists():
+		return &s.Routes.Value.Current
+	default:
+		return s.LastRoutes
+	}
+}
+
+func (u *cacheUpdate) mutableSnapshot(serviceName string) *service.Snapshot {
+	if s, ok := u.edited[serviceName]; ok {
+		return s
+	}
+	s := &service.Snapshot{Service: serviceName}
+	if old := u.cache.services[serviceName]; old != nil {
+		*s = *old
+		s.Revisions, s.Sagas = slices.Clone(old.Revisions), slices.Clone(old.Sagas)
+		s.Events, s.Claims, s.Corrupt = slices.Clone(old.Events), slices.Clone(old.Claims), slices.Clone(old.Corrupt)
+	}
+	u.edited[serviceName] = s
+	return s
+}
+
+// decodeRecord decodes a cluster-wide record. On failure it lists the record as corrupt in the cache
+// and returns false.
+func decodeRecord[T any](u *cacheUpdate, d store.Document) (service.Doc[T], bool) {
+	var v T
+	if err := json.Unmarshal(d.Body, &v); err != nil {
+		u.cache.corrupt[d.Key] = err.Error()
+		return service.Doc[T]{}, false
+	}
+	return service.Doc[T]{Value: v, Version: d.Version}, true
+}
+
+// addDocument decodes a store record and adds it to the cache.
+func (u *cacheUpdate) addDocument(d store.Document) {
+	if owner := state.OwnerOf(d.Key); owner != "" {
+		s := u.mutableSnapshot(owner)
+		state.Decode(s, d, u.cache.digestKey)
+		if d.Kind == service.KindRoutes && !s.Routes.Exists() {
+			s.LastRoutes = u.previousRoute(owner)
+		}
+		return
+	}
+	switch d.Kind {
+	case service.KindHostName:
+		if v, ok := decodeRecord[service.HostNameClaim](u, d); ok {
+			state.Decode(u.mutableSnapshot(v.Value.Service), d, u.cache.digestKey)
+			u.cache.claims[d.Name] = v.Value.Service
+		}
+	case service.KindGateway:
+		v, ok := decodeRecord[service.Gateway](u, d)
+		if !ok {
+			v.Version = d.Version // keep the gateway, and assume that it may use any route table
+		}
+		v.Value.Name = d.Name
+		u.cache.gateways[d.Name] = v
+	case service.KindRevoked:
+		if host, ok := revokedHost(d.Key); ok {
+			u.cache.revokedHosts[host] = true
+		}
+	case service.KindHost:
+		if v, ok := decodeRecord[fleet.Host](u, d); ok {
+			u.cache.hosts[d.Name] = v
+		}
+	}
+}
+
+func (u *cacheUpdate) removeDocument(k store.Key) {
+	delete(u.cache.corrupt, k)
+	switch k.Kind {
+	case service.KindHostName:
+		if owner, ok := u.cache.claims[k.Name]; ok {
+			s := u.mutableSnapshot(owner)
+			s.Claims = slices.DeleteFunc(s.Claims, func(d service.Doc[string]) bool { return d.Value == k.Name })
+			delete(u.cache.claims, k.Name)
+		}
+		return
+	case service.KindGateway:
+		delete(u.cache.gateways, k.Name)
+		return
+	case service.KindHost:
+		delete(u.cache.hosts, k.Name)
+		return
+	}
+	if owner := state.OwnerOf(k); owner != "" {
+		removeFromSnapshot(u.mutableSnapshot(owner), k)
+	}
+}
+
+func removeFromSnapshot(s *service.Snapshot, k store.Key) {
+	s.Corrupt = slices.DeleteFunc(s.Corrupt, func(b service.CorruptRecord) bool { return b.Kind == k.Kind && b.Name == k.Name })
+	switch k.Kind {
+	case service.KindDesired:
+		s.Desired, s.DesiredDigest = service.Doc[service.Desired]{}, ""
+	case service.KindCatalog:
+		s.Catalog = service.Doc[service.Catalog]{}
+	case service.KindRoutes:
+		s.Routes, s.LastRoutes = service.Doc[service.Routes]{}, nil
+	case service.KindRevision:
+		s.Revisions = slices.DeleteFunc(s.Revisions, func(d service.Doc[service.Revision]) bool { return d.Value.Name == k.Name })
+	case service.KindSaga:
+		s.Sagas = slices.DeleteFunc(s.Sagas, func(d service.Doc[saga.Record]) bool { return d.Value.ID == k.Name })
+	case event.KindEvent:
+		s.Events = slices.DeleteFunc(s.Events, func(d service.Doc[string]) bool { return d.Value == k.Name })
+	}
+}

@@ -1,0 +1,203 @@
+package controller
+
+import (
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+// timers holds the controller's time-based state: retry delays, grace periods and event rate limits.
+// It is kept only in memory, so every timer restarts when a leader is elected.
+type timers struct {
+	mu           sync.Mutex
+	retries      map[string]retryTimer     // saga backoffs, by saga ID
+	unusedSince  map[string]time.Time      // by revision name, or see strayKeyPrefix
+	exitEvents   map[string]exitCount      // limits exit events, by service.SlotKey
+	hostContacts map[string]gatewayContact // when a gateway last saw each host
+}
+
+// gatewayContact is the last report from a gateway that a host is connected to it.
+type gatewayContact struct {
+	gateway string
+	at      time.Time
+}
+
+// exitCount tracks how many of a slot's process exits have been added to the event history.
+type exitCount struct {
+	recorded int
+	at       time.Time // time of the last event, if any
+}
+
+// retryTimer tracks when a saga that failed may run again.
+type retryTimer struct {
+	attempt    int32
+	undoing    bool      // the saga is undoing its steps
+	generation int32     // generation of the desired state at the last undo attempt
+	retryAt    time.Time // copy of saga.Record.RetryAt; a change restarts the timer
+	until      time.Time // when the backoff expires
+}
+
+func newTimers() timers {
+	return timers{retries: map[string]retryTimer{}, unusedSince: map[string]time.Time{}, exitEvents: map[string]exitCount{}, hostContacts: map[string]gatewayContact{}}
+}
+
+// retryDue reports whether a failed saga may be retried now. Its backoff starts at the first call
+// after the failure. generation is the service's current generation.
+func (t *timers) retryDue(r saga.Record, generation int32) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	w, ok := t.retries[r.ID]
+	if !ok || w.attempt != r.Attempt || !w.retryAt.Equal(r.RetryAt) {
+		if !w.undoing {
+			w.generation = generation
+		}
+		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, retryAt: r.RetryAt, until: time.Now().Add(r.Backoff)}
+	}
+	// A failed undo blocks new requests, so each new generation triggers one immediate retry.
+	if w.undoing && generation > w.generation {
+		w.generation, w.until = generation, time.Now()
+	}
+	t.retries[r.ID] = w
+	return !time.Now().Before(w.until)
+}
+
+// retryTime returns when the saga will be retried, or zero if no retry is scheduled.
+func (t *timers) retryTime(sagaID string) time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.retries[sagaID].until
+}
+
+// retryUndosNow makes every saga whose undo failed due for an immediate retry.
+func (t *timers) retryUndosNow() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, w := range t.retries {
+		if w.undoing {
+			w.until = time.Now()
+			t.retries[id] = w
+		}
+	}
+}
+
+// unusedFor returns how long the revision has been unused. The first call starts the timer.
+func (t *timers) unusedFor(revision string) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	since, ok := t.unusedSince[revision]
+	if !ok {
+		t.unusedSince[revision] = time.Now()
+		return 0
+	}
+	return time.Since(since)
+}
+
+// These prefixes let two more kinds of timer share the timers.unusedSince map. Their trailing space
+// prevents collisions with revision names.
+const (
+	strayKeyPrefix = "stray " // + slot key: times a process that runs without an assignment
+	warmKeyPrefix  = "warm "  // + revision name: times a revision kept running for a fast rollback
+)
+
+// strayFor returns how long a host has been running an instance that is not assigned to it.
+func (t *timers) strayFor(slotKey string) time.Duration {
+	return t.unusedFor(strayKeyPrefix + slotKey)
+}
+
+// warmFor returns how long the revision has been kept running for a fast rollback.
+func (t *timers) warmFor(revision string) time.Duration {
+	return t.unusedFor(warmKeyPrefix + revision)
+}
+
+// unrecordedExits returns how many of a slot's process exits should now be added to the event
+// history. It returns zero within service.ExitEventInterval of the last such event.
+func (t *timers) unrecordedExits(slotKey string, totalExits int, justElected bool) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e, known := t.exitEvents[slotKey]
+	switch {
+	case !known && justElected: // assume that the previous leader recorded the existing exits
+		t.exitEvents[slotKey] = exitCount{recorded: totalExits}
+		return 0
+	case totalExits < e.recorded: // the count was reset, e.g. by a restart command
+		e = exitCount{at: e.at}
+		t.exitEvents[slotKey] = e
+	}
+	if !e.at.IsZero() && time.Since(e.at) < service.ExitEventInterval {
+		return 0
+	}
+	return totalExits - e.recorded
+}
+
+// markExitsRecorded notes that the event history now covers totalExits process exits of the slot,
+// and restarts the timer that rate-limits such events.
+func (t *timers) markExitsRecorded(slotKey string, totalExits int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.exitEvents[slotKey] = exitCount{recorded: totalExits, at: time.Now()}
+}
+
+// refreshHostContacts notes which hosts are connected to the gateways now. It returns a map from each
+// host to a gateway that has seen it within gatewayContactTTL.
+func (t *timers) refreshHostContacts(gateways []service.KnownGateway) map[string]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	for host, gateway := range service.GatewaysByHost(gateways) {
+		t.hostContacts[host] = gatewayContact{gateway: gateway, at: now}
+	}
+	out := map[string]string{}
+	for host, p := range t.hostContacts {
+		if now.Sub(p.at) < gatewayContactTTL { // gives hosts time to reconnect to a restarted gateway
+			out[host] = p.gateway
+		} else {
+			delete(t.hostContacts, host)
+		}
+	}
+	return out
+}
+
+// clearObsolete drops timers that the service no longer needs, as when a revision is reused.
+func (t *timers) clearObsolete(s *service.Snapshot) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range s.Revisions {
+		for _, slot := range r.Value.Slots {
+			delete(t.unusedSince, strayKeyPrefix+service.SlotKey(slot.ID, r.Value.UID))
+		}
+		if s.Catalog.Value.Warm != r.Value.Name {
+			delete(t.unusedSince, warmKeyPrefix+r.Value.Name)
+		}
+		if s.RetentionReason(r.Value) != "" || r.Value.State == service.RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 {
+			delete(t.unusedSince, r.Value.Name)
+		}
+	}
+	for _, r := range s.Sagas {
+		if !r.Value.Open() {
+			delete(t.retries, r.Value.ID)
+		}
+	}
+}
+
+// prune deletes the timers of revisions and sagas that no longer exist.
+func (t *timers) prune(revisionExists, sagaExists func(name string) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.unusedSince, func(name string, since time.Time) bool {
+		if strings.HasPrefix(name, strayKeyPrefix) { // expire by age; the host has stopped the process by then
+			return time.Since(since) > absenceTimeout
+		}
+		return !revisionExists(strings.TrimPrefix(name, warmKeyPrefix))
+	})
+	for k := range t.exitEvents {
+		slot, _, _ := strings.Cut(k, " ")
+		if !revisionExists(slot[:max(strings.LastIndexByte(slot, '.'), 0)]) {
+			delete(t.exitEvents, k)
+		}
+	}
+	maps.DeleteFunc(t.retries, func(id string, _ retryTimer) bool { return !sagaExists(id) })
+}

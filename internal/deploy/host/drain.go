@@ -1,0 +1,95 @@
+package host
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// withdrawLocked marks an instance as draining and asks all gateways to stop using it.
+func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
+	inst.stopping, inst.state = true, fleet.InstanceDraining
+	sv.drainSeq++
+	inst.drainSeq = sv.drainSeq
+	if !inst.listenerLost {
+		inst.detail = ""
+	}
+	inst.liveSince = time.Time{}
+	sv.credits.Withdraw(inst.rec.ID, drain)
+	sv.pending.markChangedLocked(inst)
+}
+
+// drainAndStop stops an instance after withdrawLocked. It waits for gateways to acknowledge, and up
+// to timeout for requests to finish. It then sends SIGTERM and, if necessary, SIGKILL.
+func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason string) {
+	started := time.Now()
+	sv.log.Info("draining instance", "instance", inst.rec.ID, "slot", inst.slotID(), "drain", timeout, "reason", reason)
+	if !sv.credits.AwaitWithdrawn(inst.rec.ID, sv.cfg.Timing.WithdrawTimeout) {
+		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's removal", "instance", inst.rec.ID, "waited", time.Since(started))
+	}
+	if !sv.awaitDrained(inst, started.Add(timeout)) {
+		sv.log.Warn("drain timed out; requests may still be in flight", "instance", inst.rec.ID, "drain", timeout)
+	}
+	if sv.ctx.Err() != nil {
+		return // the next host process resumes the stop
+	}
+	sv.recordChildProcesses()
+	if err := inst.proc.Terminate(); err != nil && !isClosed(inst.done) {
+		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)
+	}
+	select {
+	case <-inst.done:
+	case <-sv.ctx.Done():
+	case <-time.After(sv.cfg.Timing.KillTimeout):
+	}
+	if isClosed(inst.done) || sv.ctx.Err() != nil {
+		return
+	}
+	if err := inst.proc.Kill(); err != nil && !isClosed(inst.done) {
+		sv.log.Error("cannot kill an instance", "instance", inst.rec.ID, "error", err)
+	}
+}
+
+// awaitDrained waits until gateways have finished their requests to the instance, and returns false
+// at the deadline. It stops waiting early if only disconnected gateways remain and the instance has
+// no connections, or if too many revisions are draining.
+func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
+	for {
+		if sv.credits.AwaitDrained(inst.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {
+			return true
+		}
+		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !process.HasConnection(inst.addr) {
+			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", inst.rec.ID)
+			return true
+		}
+		if sv.exceedsDrainLimit(inst) {
+			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", inst.rec.ID, "revisions", maxDrainingRevisions)
+			return true
+		}
+		if !time.Now().Before(deadline) {
+			return false
+		}
+	}
+}
+
+// maxDrainingRevisions limits how many revisions of a service can drain at once, for example because
+// of WebSocket connections. Beyond the limit, the oldest is stopped.
+const maxDrainingRevisions = 5
+
+// exceedsDrainLimit reports whether the instance should be stopped early, because at least
+// maxDrainingRevisions other revisions of its service began draining after it and are still running.
+func (sv *supervisor) exceedsDrainLimit(inst *instance) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	later := map[string]bool{} // revision names
+	for _, s := range sv.slots {
+		for _, other := range s.instances {
+			a := other.rec.Assignment
+			if a.Service == inst.rec.Assignment.Service && a.Revision != inst.rec.Assignment.Revision && other.drainSeq > inst.drainSeq && !isClosed(other.done) {
+				later[a.Revision] = true
+			}
+		}
+	}
+	return len(later) >= maxDrainingRevisions
+}

@@ -1,0 +1,58 @@
+package host_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+func TestDrain_LimitsDrainingRevisions(t *testing.T) {
+	g := startGateway(t, "one")
+	r := startHost(t)
+	r.setGateways(t, g)
+	running := func() map[string]string { // instance IDs by revision
+		out := map[string]string{}
+		for _, inst := range r.Reports() {
+			out[inst.GetRevision()] = inst.GetId()
+		}
+		return out
+	}
+	name := func(n int) string { return fmt.Sprintf("hello-%05d", n) }
+	defer func() { // close the connections even on failure, or shutdown waits for the one-hour drain
+		ids := running()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		for _, id := range ids {
+			if err := g.returnLocked(id, g.busy[id]); err != nil {
+				t.Error(err)
+			}
+			g.busy[id] = 0
+		}
+	}()
+	for n := 1; n <= 7; n++ { // each revision has a long-lived connection and is replaced by the next
+		a := assignment(tenCreditTemplate())
+		a.Slot, a.Revision, a.Group = name(n)+".0", name(n), name(n)
+		if err := r.Assign(a); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" has credits", func() bool { id := running()[a.Revision]; return id != "" && g.balance(id) == 10 })
+		g.mu.Lock()
+		g.busy[running()[a.Revision]] = 1
+		g.mu.Unlock()
+		if n == 7 {
+			break
+		}
+		if err := r.Stop(service.Stop{Slot: a.Slot, Drain: time.Hour}); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" drains", func() bool { return r.OutstandingCredits(running()[a.Revision]) == 1 || n == 6 })
+	}
+	waitFor(t, "the oldest revision exits", func() bool { return running()[name(1)] == "" })
+	for n := 2; n <= 7; n++ {
+		if running()[name(n)] == "" {
+			t.Errorf("%s was stopped too", name(n))
+		}
+	}
+}

@@ -1,0 +1,221 @@
+package resolver
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// serviceBalancer holds the load-balancing state of one subscribed service.
+type serviceBalancer struct {
+	service        string
+	zone           string               // the client's zone
+	clock          func() time.Duration // time since Open
+	ejection       Ejection
+	errs           pickErrors
+	budget         *retryBucket
+	requestRebuild func() // schedules a call to rebuildIfDirty
+	emit           func(Event)
+	requests       *requestCounters // shared by all services
+
+	table     atomic.Pointer[pickTable] // nil without a view or fallback; see loadTable
+	needsLoad atomic.Bool               // a persisted view has not been loaded yet
+	load      func()                    // passes the persisted view to setInitialView; nil if there is none
+	ejections atomic.Uint64
+	dirty     atomic.Bool // endpoints were ejected since the table was built
+
+	mu           sync.Mutex
+	view         *view.Service
+	endpoints    []*lbEndpoint             // in rotation, sorted by ID
+	removedStats map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
+}
+
+// newServiceBalancer returns the balancer for one service. clock must return the time since Open.
+// requestRebuild is called after an ejection, and must schedule a call to rebuildIfDirty.
+func newServiceBalancer(service string, cfg *Config, requests *requestCounters, clock func() time.Duration, requestRebuild func(), emit func(Event)) *serviceBalancer {
+	p := &serviceBalancer{
+		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
+		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]*endpointStats{},
+	}
+	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
+		for _, a := range addresses {
+			p.endpoints = append(p.endpoints, &lbEndpoint{
+				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true}, &endpointStats{}, view.FullWeight, view.FullWeight,
+			})
+		}
+		t := newPickTable(nil, p.endpoints, "")
+		t.fallback = true
+		p.table.Store(t)
+	}
+	return p
+}
+
+// setView replaces the balancer's endpoints and weights with those in v.
+func (p *serviceBalancer) setView(v *view.Service) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if v == p.view {
+		return
+	}
+	p.setViewLocked(v)
+}
+
+func (p *serviceBalancer) setViewLocked(v *view.Service) {
+	p.view, p.endpoints = v, p.buildEndpointsLocked(v)
+	p.table.Store(newPickTable(v, p.endpoints, p.zone))
+	p.needsLoad.Store(false)
+}
+
+// loadTable returns the load-balancing table, first loading the view cached on disk if needed.
+func (p *serviceBalancer) loadTable() *pickTable {
+	if p.needsLoad.Load() {
+		p.load()
+		p.needsLoad.Store(false)
+	}
+	return p.table.Load()
+}
+
+// setInitialView applies v, the view cached on disk, unless the balancer already has a view.
+func (p *serviceBalancer) setInitialView(v *view.Service) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if v != nil && p.view == nil {
+		p.setViewLocked(v)
+	}
+}
+
+// currentTable returns the load-balancing table, or nil if the endpoints are not yet known.
+func (p *serviceBalancer) currentTable() *pickTable {
+	if t := p.table.Load(); t != nil {
+		return t
+	}
+	return p.loadTable()
+}
+
+// buildEndpointsLocked returns v's endpoints in rotation, each with its existing request statistics.
+// Both v's endpoints and the balancer's must be sorted by ID.
+func (p *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
+	before := p.endpoints
+	storage := make([]lbEndpoint, v.InRotation())
+	var fresh []endpointStats
+	if len(before) == 0 && len(p.removedStats) == 0 { // allocate in bulk: hundreds of views may load at startup
+		fresh = make([]endpointStats, len(storage))
+	}
+	out := make([]*lbEndpoint, 0, len(storage))
+	for i := range v.Endpoints {
+		e := &v.Endpoints[i]
+		if !e.InRotation() {
+			continue
+		}
+		for len(before) > 0 && before[0].ID < e.ID {
+			p.saveRemovedStats(before[0].endpointStats)
+			before = before[1:]
+		}
+		m := &storage[len(out)]
+		m.Endpoint, m.weight = e, int64(e.Weight)
+		if len(before) > 0 && before[0].ID == e.ID {
+			m.endpointStats, before = before[0].endpointStats, before[1:]
+		} else if fresh != nil {
+			m.endpointStats = &fresh[len(out)]
+			m.endpointStats.id = e.ID
+		} else {
+			m.endpointStats = p.restoreOrCreateStats(e.ID)
+		}
+		out = append(out, m)
+	}
+	for _, m := range before {
+		p.saveRemovedStats(m.endpointStats)
+	}
+	setEffectiveWeights(v, out)
+	return out
+}
+
+// restoreOrCreateStats returns the statistics saved when the instance was removed, or new ones.
+func (p *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
+	if n := p.removedStats[id]; n != nil {
+		delete(p.removedStats, id)
+		return n
+	}
+	return &endpointStats{id: id}
+}
+
+// saveRemovedStats keeps the statistics of an endpoint that left the rotation. This lets its last
+// requests be reported, and keeps it ejected if it comes back.
+func (p *serviceBalancer) saveRemovedStats(stats *endpointStats) {
+	if stats.id != "" {
+		p.removedStats[stats.id] = stats
+	}
+}
+
+// tick runs once a second to refill the retry budget, and to start and end ejections. It returns each
+// instance's request counts since the previous call. now is the time since Open.
+func (p *serviceBalancer) tick(now time.Duration) (outcomes []*pb.InstanceOutcomes) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var requests uint64
+	flush := func(n *endpointStats) (active bool) {
+		r := n.flush()
+		if r == nil {
+			return false
+		}
+		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
+		p.requests.good.Add(uint64(r.GetOk()))
+		p.requests.failed.Add(uint64(r.GetFailed()))
+		if n.id != "" {
+			outcomes = append(outcomes, r)
+		}
+		return true
+	}
+	for _, m := range p.endpoints {
+		flush(m.endpointStats)
+	}
+	for id, n := range p.removedStats {
+		if !flush(n) && n.inflight.Load() == 0 && (!n.ejected.Load() || now >= n.ejectedUntil) {
+			delete(p.removedStats, id)
+		}
+	}
+	p.budget.refill(requests)
+	if restored, ejected := p.restoreExpiredLocked(now), p.ejectByRateLocked(now); restored || ejected {
+		p.rebuildTableLocked()
+	}
+	return outcomes
+}
+
+// rebuildIfDirty recomputes the load-balancing table if an endpoint was ejected since it was built.
+func (p *serviceBalancer) rebuildIfDirty() {
+	if !p.dirty.Swap(false) {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rebuildTableLocked()
+}
+
+func (p *serviceBalancer) rebuildTableLocked() {
+	old := p.table.Load()
+	if old == nil {
+		return
+	}
+	t := newPickTable(p.view, p.endpoints, p.zone)
+	t.fallback = old.fallback
+	p.table.Store(t)
+}
+
+// degradedZones returns the zones in which the fraction guard is ignoring health, sorted by name.
+func degradedZones(v *view.Service) []string {
+	seen := map[string]bool{}
+	var out []string
+	for i := range v.Endpoints {
+		if z := v.Endpoints[i].Zone; !seen[z] {
+			if seen[z] = true; isDegradedZone(v, z) {
+				out = append(out, z)
+			}
+		}
+	}
+	slices.Sort(out)
+	return out
+}
