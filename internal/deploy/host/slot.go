@@ -76,8 +76,11 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 	var current, old *instance
 	running := 0
 	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
-	for _, inst := range s.instances {
+	for i, inst := range s.instances {
 		if !inst.running() {
+			if inst.rec.Pid == 0 && i < len(s.instances)-1 { // keep only the latest failed launch
+				return slotAction{remove: inst}
+			}
 			continue
 		}
 		running++

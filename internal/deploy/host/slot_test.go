@@ -21,3 +21,16 @@ func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *t
 		t.Error("the replacement does not start after the old process exited")
 	}
 }
+
+func TestSlot_KeepsOnlyLatestFailedLaunch(t *testing.T) {
+	first, second := &instance{state: fleet.InstanceExited}, &instance{state: fleet.InstanceExited}
+	s := newSlot(slotRecord{})
+	s.instances = []*instance{first, second}
+	if got := s.nextActionLocked(false, time.Now()); got.remove != first {
+		t.Errorf("action = %+v, want removal of the older instance", got)
+	}
+	s.instances = []*instance{second}
+	if got := s.nextActionLocked(false, time.Now()); !got.start {
+		t.Errorf("action = %+v, want a start", got)
+	}
+}
