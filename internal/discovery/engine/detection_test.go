@@ -8,6 +8,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
 // ejectionLatency returns the detection histogram's count and sum for service s.
@@ -77,6 +78,27 @@ func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
 		l.inspect(func(t *leaderState) { t.latency.forget("s") })
 		if n, _ := r.detectionLatency("hard", "verdict"); n != 0 {
 			t.Error("deleted service still has metrics")
+		}
+	})
+}
+
+func TestDetection_MeasuresFailuresReportedThroughRelay(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		relay, gateway := l.NewRelayReporter(), outcome.NewStream("gateway/1")
+		merger := outcome.NewMerger(func(string) (string, bool) { return "s", true })
+		for n := range uint64(30) {
+			time.Sleep(time.Second)
+			merger.Add(gateway, n+1, []outcome.Observation{{Instance: "i1", Failed: 20}, {Instance: "i2", OK: 20}, {Instance: "i3", OK: 20}})
+			batch := merger.Flush()
+			batch.Sequence = n + 1
+			relay.Submit(batch)
+		}
+		synctest.Wait()
+		if n, _ := r.detectionLatency("soft", "verdict"); n != 1 {
+			t.Errorf("soft verdict: count = %d, want 1; verdicts: %s", n, l.verdictsOf("s"))
 		}
 	})
 }

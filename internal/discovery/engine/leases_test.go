@@ -266,6 +266,10 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 		if got := l.verdictsOf("pay"); got != "ineligible failing-requests, eligible serving, eligible serving" {
 			t.Errorf("verdicts = %s, want only e1 ejected", got)
 		}
+		replay, err := l.ReplayContract(context.Background(), "pay", eligibility.DefaultContract(), time.Hour)
+		if err != nil || len(replay.Ejections) != 1 || len(replay.AvoidedEjections) != 0 || replay.HasRegressions() {
+			t.Errorf("replay of the current contract = %+v, %v; want the same single ejection", replay, err)
+		}
 		r.declareStatic("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()

@@ -10,9 +10,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
-// failingRateDivisor defines an instance as failing when one in this many requests fails in a second.
-// It is used only to measure the time from failure to ejection.
-const failingRateDivisor = 7
+// isFailing reports whether at least one in seven requests failed. It is used only to measure the time
+// from failure to ejection.
+func isFailing(succeeded, failed uint32) bool {
+	return failed > 0 && 6*uint64(failed) >= uint64(succeeded)
+}
 
 // ClientReporter receives the request outcomes that one client streams. Not safe for concurrent use.
 type ClientReporter struct {
@@ -97,7 +99,7 @@ func (r *ClientReporter) Submit(sequence uint64, observations []outcome.Observat
 			forbidden++
 			continue
 		}
-		if failed := uint64(o.Failed); failed > 0 && failed*failingRateDivisor >= uint64(o.OK)+failed {
+		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(x.numericID, time.Now())
 		}
 		r.rows = append(r.rows, outcome.InstanceCounts{Instance: x.numericID, OK: o.OK, Failed: o.Failed, Refused: o.Refused, Unanswered: o.Unanswered, Timing: o.Timing})
@@ -139,6 +141,9 @@ func (r *RelayReporter) Submit(m outcome.MergedBatch) bool {
 	t.mu.Lock()
 	for i, o := range m.Instances {
 		handle, _ := t.reg.Handle(o.Instance)
+		if isFailing(o.OK, o.Failed) {
+			t.latency.recordFailure(handle, time.Now())
+		}
 		rows[i] = evidence.MergedOutcomes{Instance: handle, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
 	}
 	t.mu.Unlock()
