@@ -129,7 +129,7 @@ func (c *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, 
 		return applyResult{}, apiError(err)
 	}
 	if text := resp.Msg.GetMessage(); text != "" {
-		fmt.Fprintf(c.env.Stderr, "%s: %s\n", d.Metadata.Name, text)
+		fmt.Fprintf(c.env.Stderr, "%s: %s\n", d.Metadata.Name, sanitize(text))
 	}
 	return applyResult{service: d.Metadata.Name, DeployResponse: resp.Msg}, nil
 }

@@ -83,6 +83,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 }
 
 func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
+	sanitizeFields(choice)
 	out := c.out
 	if !out.isTable() { // keep stdout machine-readable
 		out = &printer{Writer: c.env.Stderr}
