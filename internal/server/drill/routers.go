@@ -261,7 +261,9 @@ func findRegression(service string, key routerKey, oldState, newState routerStat
 	switch {
 	case key.role == roleGateway && !oldState.routeVersion.IsZero() && newState.routeVersion.IsZero():
 		return alert.New("RouteTableLost", "Lost its route table.")
-	case key.role == roleGateway && (newState.routeVersion.Compare(oldState.routeVersion) == view.Older || newState.drifted && !oldState.drifted):
+	case key.role == roleGateway && newState.drifted && !oldState.drifted:
+		return alert.New("RouteTableDrifted", "Its routes are unknown or differ from the published routes.")
+	case key.role == roleGateway && newState.routeVersion.Compare(oldState.routeVersion) == view.Older:
 		return alert.New("RouteTableRegressed", "Its routes went back from version {before} to {after}.", oldState.routeVersion, newState.routeVersion)
 	case newState.withoutView > oldState.withoutView && !oldState.oldestView.IsZero():
 		return alert.New("ViewLost", "Lost its cached endpoints for {service}.", service)

@@ -93,8 +93,8 @@ func TestCheckRouting_DetectsUnknownRoutes(t *testing.T) {
 	after := before
 	after.RoutesUnknown = true
 	d := checkedDrill(routingStatus(version(1, 5), before), routingStatus(version(1, 5), after))
-	if got := d.findRouter("gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableRegressed" {
-		t.Errorf("violations = %v, want RouteTableRegressed", got)
+	if got := d.findRouter("gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableDrifted" {
+		t.Errorf("violations = %v, want RouteTableDrifted", got)
 	}
 }
 
