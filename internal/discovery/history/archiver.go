@@ -140,7 +140,7 @@ func (a *Archiver) archiveExcess(ctx context.Context) error {
 	errs = append(errs, err)
 	for name, keys := range policies {
 		if n := len(keys) - MaxStoredPolicyChanges; n > 0 {
-			errs = append(errs, a.archive(ctx, name, keys[:n]))
+			errs = append(errs, a.archive(ctx, name, keys[:min(n, maxWritesPerCommit)]))
 		}
 	}
 	return errors.Join(errs...)
