@@ -224,7 +224,10 @@ func selfSignedTLS() *tls.Config {
 
 // measureAckLatency polls count and returns how long after start it reached 99% and 99.9% of total.
 func measureAckLatency(total int64, start time.Time, count func() int64) (p99, p999 time.Duration) {
-	for p999 == 0 && time.Since(start) < 2*time.Minute {
+	for p999 == 0 {
+		if time.Since(start) > 2*time.Minute {
+			log.Fatalf("only %d of %d subscribers acknowledged within 2m", count(), total)
+		}
 		n := count()
 		if p99 == 0 && 100*n >= 99*total {
 			p99 = time.Since(start)
