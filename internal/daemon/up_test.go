@@ -22,7 +22,7 @@ func TestUp_ServesAllRoles(t *testing.T) {
 	r := run(t, upRunner(func(o *options.Up) { o.Zones = []string{"a", "b", "c"} }), data)
 	addrs := r.waitFor(upLine)
 	r.waitFor("export FAIRLEAD_DATA=" + data)
-	r.waitFor("could (then )?read the operator's credential")
+	r.waitFor("admin credential")
 
 	if code, body := get(t, "http://"+addrs[4]+"/readyz"); code != 200 {
 		t.Errorf("/readyz = %d, want 200: %s", code, body)
