@@ -179,8 +179,7 @@ func (c *proxyComparison) measure(ctx context.Context, b *bench, p *proxy, conne
 	}, nil
 }
 
-// waitForIdle waits until the machine is mostly idle. It gives up after limit, which is capped at 10
-// s.
+// waitForIdle waits until the machine is mostly idle, for at most limit or 10 s, whichever is less.
 func waitForIdle(ctx context.Context, limit time.Duration) {
 	const interval = 200 * time.Millisecond
 	idle := maxNoise * interval.Seconds() * ticksPerSecond * float64(thisMachine().cores)

@@ -30,12 +30,14 @@ type fanoutProcesses struct {
 type fanoutResult struct {
 	P99, P999 float64 // acknowledgement latency in ms
 	Churned   *struct {
-		Changes                int
-		Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
-		In5, In15              float64 // fraction of removals acknowledged within 5 s and 15 s
-		In30                   float64 // fraction of additions acknowledged within 30 s
-		Window                 float64 // longest time for which the server deferred additions, in seconds
-		Behind                 float64 // catch-up time after the last change, in seconds; -1 if over a minute
+		Changes             int
+		RemovalAcks         int64   `json:"Withdrawals"`
+		AdditionAcks        int64   `json:"Additions"`
+		RemovalsAckedIn5s   float64 `json:"In5"`    // fraction of RemovalAcks
+		RemovalsAckedIn15s  float64 `json:"In15"`   // fraction of RemovalAcks
+		AdditionsAckedIn30s float64 `json:"In30"`   // fraction of AdditionAcks
+		MaxDeferralSeconds  float64 `json:"Window"` // longest that the server delayed additions
+		CatchUpSeconds      float64 `json:"Behind"` // from last change to last ack; -1 if over 60
 	}
 	Bytes             int64   // sent to subscribers
 	CPU               float64 // seconds
@@ -187,9 +189,9 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 			return err
 		}
 		h := m.Churned
-		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.In5, 100*h.In15), "≥ 99% / 99.9%", h.In5 >= 0.99 && h.In15 >= 0.999)
-		t.addResult(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", label, x.name), fmt.Sprintf("%.3f%%", 100*h.In30), "≥ 99%", h.In30 >= 0.99)
-		t.addRow(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", formatWithCommas(h.Changes), h.Window, m.CPU/(x.d.Seconds()+max(h.Behind, 0))), "", "")
+		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.RemovalsAckedIn5s, 100*h.RemovalsAckedIn15s), "≥ 99% / 99.9%", h.RemovalsAckedIn5s >= 0.99 && h.RemovalsAckedIn15s >= 0.999)
+		t.addResult(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", label, x.name), fmt.Sprintf("%.3f%%", 100*h.AdditionsAckedIn30s), "≥ 99%", h.AdditionsAckedIn30s >= 0.99)
+		t.addRow(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", formatWithCommas(h.Changes), h.MaxDeferralSeconds, m.CPU/(x.d.Seconds()+max(h.CatchUpSeconds, 0))), "", "")
 	}
 	return nil
 }
@@ -210,11 +212,11 @@ func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, su
 		if f.p99, _, f.bytes, f.cpu, err = c.measureFailures(failureCount); err == nil && churnDuration > 0 {
 			var m fanoutResult
 			if m, err = c.send(fmt.Sprintf("churn 667 %s 5", churnDuration)); err == nil {
-				f.behind, f.made = m.Churned.Behind, float64(m.Churned.Changes)/churnDuration.Seconds()
+				f.behind, f.made = m.Churned.CatchUpSeconds, float64(m.Churned.Changes)/churnDuration.Seconds()
 				if ours {
 					h := m.Churned
 					t.addResult(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", formatWithCommas(subscribers), endpoints),
-						fmt.Sprintf("%.2f%% / %.2f%%, %.2f%%", 100*h.In5, 100*h.In15, 100*h.In30), "≥ 99% / 99.9%, 99%", h.In5 >= 0.99 && h.In15 >= 0.999 && h.In30 >= 0.99)
+						fmt.Sprintf("%.2f%% / %.2f%%, %.2f%%", 100*h.RemovalsAckedIn5s, 100*h.RemovalsAckedIn15s, 100*h.AdditionsAckedIn30s), "≥ 99% / 99.9%, 99%", h.RemovalsAckedIn5s >= 0.99 && h.RemovalsAckedIn15s >= 0.999 && h.AdditionsAckedIn30s >= 0.99)
 				}
 			}
 		}

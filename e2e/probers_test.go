@@ -77,7 +77,7 @@ func TestProbers_DetectFailuresAndFailSafe(t *testing.T) {
 			wantProbers := map[string]string{"a": "probed by p-a1, p-a2; every", "b": "probed by p-b1 (sole prober); every"}[i.Zone]
 			eventually(t, "explain lists the probers of "+i.ID, func() bool {
 				out := p.must("explain", service+"/"+i.ID).stdout
-				return strings.Contains(out, wantProbers) && strings.Contains(out, wantCheck) && strings.Contains(out, "self: disabled in the capability profile")
+				return strings.Contains(out, wantProbers) && strings.Contains(out, wantCheck) && strings.Contains(out, "self-report: disabled in the health contract")
 			})
 
 		}

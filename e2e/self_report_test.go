@@ -54,7 +54,7 @@ func TestSelfReport_DegradedDependencyLowersWeight(t *testing.T) {
 	})
 
 	explanation := w.must("explain", "shop/"+id).stdout
-	for _, want := range []string{"dependency database as 60% degraded", "database degraded by 60.0% (pool exhausted); effect weight"} {
+	for _, want := range []string{"dependency database as 60% degraded", "database degraded by 60.0% (pool exhausted); configured effect: weight"} {
 		if !strings.Contains(explanation, want) {
 			t.Errorf("explain output lacks %q:\n%s", want, explanation)
 		}

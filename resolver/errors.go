@@ -14,7 +14,7 @@ var (
 	// deleted or scaled to zero.
 	ErrNoEndpoint = errors.New("no endpoint is in rotation")
 	// ErrNoMatch means that the service has endpoints, but none matches the options.
-	ErrNoMatch = errors.New("no endpoint matches the pick options")
+	ErrNoMatch = errors.New("no endpoint matches the requested filters, such as tag, revision or excluded instances")
 	// ErrRetryBudget means that a pick with the [Retry] option exceeded the service's [RetryBudget].
 	ErrRetryBudget = errors.New("retry budget exhausted")
 )

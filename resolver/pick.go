@@ -111,14 +111,14 @@ type Option struct {
 }
 
 const (
-	optExclude = iota
-	optExcludeAddress
-	optInstance
-	optRevision
-	optRequireVerified
-	optPreferVerified
-	optRetry
-	optTag
+	optExclude         = iota // skip one instance ID
+	optExcludeAddress         // skip one address
+	optInstance               // pick only the given instance
+	optRevision               // pick only from the given revision
+	optRequireVerified        // pick only endpoints whose health is confirmed
+	optPreferVerified         // prefer endpoints whose health is confirmed
+	optRetry                  // charge the pick to the retry budget
+	optTag                    // pick only from revisions with the given tag
 )
 
 // Exclude skips the instance with the given ID, typically because it was already tried.

@@ -43,7 +43,7 @@ func (r *fixture) publish(v view.Service) {
 	r.balancer().setView(&v)
 }
 
-// tick advances the clock by one second and does the work of runTicker.
+// tick advances the clock by one second and does the work of runMaintenance.
 func (r *fixture) tick() {
 	r.now += time.Second
 	r.balancer().tick(r.now)

@@ -114,7 +114,7 @@ func (r *Resolver) start(dial []grpc.DialOption) {
 	r.running.Go(func() { panics.Catch("loading views", r.viewClient.PublishAllCached) }) // picks load views on demand in the meantime
 	r.running.Go(func() { panics.RunWithRestart(ctx, "watching views", func() { _ = r.viewClient.Run(ctx) }) })
 	r.running.Go(func() { panics.RunWithRestart(ctx, "calling the observer", func() { r.runObserver(ctx) }) })
-	r.running.Go(func() { panics.RunWithRestart(ctx, "collecting outcomes", func() { r.runTicker(ctx) }) })
+	r.running.Go(func() { panics.RunWithRestart(ctx, "collecting outcomes", func() { r.runMaintenance(ctx) }) })
 	if r.identity != nil {
 		r.running.Go(func() {
 			panics.RunWithRestart(ctx, "renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), r.warnRenewalFailed) })

@@ -180,7 +180,7 @@ func (p *serviceBalancer) tick(now time.Duration) (outcomes []*pb.InstanceOutcom
 	}
 	p.budget.refill(requests)
 	if restored, ejected := p.restoreExpiredLocked(now), p.ejectByRateLocked(now); restored || ejected {
-		p.rebuildTableLocked()
+		p.rebuildPickTableLocked()
 	}
 	return outcomes
 }
@@ -192,10 +192,11 @@ func (p *serviceBalancer) rebuildIfDirty() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rebuildTableLocked()
+	p.rebuildPickTableLocked()
 }
 
-func (p *serviceBalancer) rebuildTableLocked() {
+// rebuildPickTableLocked recomputes the load-balancing table to reflect the current ejections.
+func (p *serviceBalancer) rebuildPickTableLocked() {
 	old := p.table.Load()
 	if old == nil {
 		return

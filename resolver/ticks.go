@@ -19,7 +19,7 @@ const (
 
 func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
 
-// requestRebuild asks runTicker to rebuild the load-balancing tables without the ejected endpoints.
+// requestRebuild asks runMaintenance to rebuild the load-balancing tables without the ejected endpoints.
 func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
 
 func (r *Resolver) applyView(v *view.Service) {
@@ -28,8 +28,9 @@ func (r *Resolver) applyView(v *view.Service) {
 	}
 }
 
-// runTicker queues request outcomes every second, and rebuilds load-balancing tables on demand.
-func (r *Resolver) runTicker(ctx context.Context) {
+// runMaintenance does the resolver's background work until ctx is done. Every second it queues
+// request outcomes for the control plane. After an ejection it rebuilds the load-balancing tables.
+func (r *Resolver) runMaintenance(ctx context.Context) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for {

@@ -20,7 +20,7 @@ type Endpoint struct {
 	// HealthUnknown is set if the endpoint has neither probes nor self-reports.
 	HealthUnknown bool `json:"healthUnknown,omitempty"`
 
-	Unrecognized RawFields `json:"unrecognized,omitempty"`
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // FullWeight is the weight of a healthy endpoint whose traffic has finished ramping up.
@@ -34,10 +34,10 @@ func (e Endpoint) InRotation() bool { return e.Weight > 0 }
 type Verdict string
 
 const (
-	Eligible   Verdict = "eligible"
-	Degraded   Verdict = "degraded"
-	Ineligible Verdict = "ineligible"
-	Unknown    Verdict = "unknown" // there is no recent evidence, which is not a failure
+	Eligible   Verdict = "eligible"   // healthy; receives requests
+	Degraded   Verdict = "degraded"   // impaired or recovering; receives fewer requests
+	Ineligible Verdict = "ineligible" // should receive no requests
+	Unknown    Verdict = "unknown"    // there is no recent evidence, which is not a failure
 )
 
 // InRotation reports whether the verdict allows requests, which every verdict but Ineligible does.

@@ -38,12 +38,12 @@ type Attributes struct {
 	// AnyZone disables the clients' preference for their own zone.
 	AnyZone    bool       `json:"anyZone,omitempty"`
 	GuardFloor GuardFloor `json:"guardFloor,omitempty"` // minimum fraction of endpoints to keep using, even if unhealthy
-	Tags       []Tag      `json:"tags,omitempty"`       // sorted by name
+	Tags       []Tag      `json:"tags,omitempty"`       // aliases for revisions, such as "canary"; sorted by name
 	// Shares is the traffic split between revisions. Unlisted revisions receive requests only if the
 	// split has no usable endpoint.
 	Shares []Share `json:"shares,omitempty"`
 
-	Unrecognized RawFields `json:"unrecognized,omitempty"`
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // Protocol is the application protocol of a service's port. The zero value means HTTP.
@@ -59,16 +59,16 @@ const (
 // Tag is a name by which clients can select some of a service's revisions.
 type Tag struct {
 	Name         string    `json:"name"`
-	Revisions    []string  `json:"revisions"` // sorted
-	Unrecognized RawFields `json:"unrecognized,omitempty"`
+	Revisions    []string  `json:"revisions"`              // sorted
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // Share is a percentage of a service's requests and the revisions that serve it. A share of 0%
 // receives only requests that select its tag or revision.
 type Share struct {
 	Percent      int       `json:"percent"`
-	Revisions    []string  `json:"revisions"` // sorted
-	Unrecognized RawFields `json:"unrecognized,omitempty"`
+	Revisions    []string  `json:"revisions"`              // sorted
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // ZoneStatus is the state of the fraction guard for one request group in one zone.
@@ -77,9 +77,9 @@ type ZoneStatus struct {
 	Zone  string `json:"zone,omitempty"` // empty for the combined entry of zones with few instances
 	// DegradedConfidence is set if health is ignored because too few endpoints are healthy.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
-	Counted            int       `json:"counted"`    // instances that the fraction guard considered
-	InRotation         int       `json:"inRotation"` // how many of Counted are fit to serve
-	Unrecognized       RawFields `json:"unrecognized,omitempty"`
+	Counted            int       `json:"counted"`                // instances that the fraction guard considered
+	InRotation         int       `json:"inRotation"`             // how many of Counted are fit to serve
+	Unrecognized       RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // RawFields holds encoded fields that a newer server sent and this version does not know. They are

@@ -50,7 +50,8 @@ type publisher struct {
 // urgentBatchDelay is the minimum time between publications of failures, as in the control plane.
 const urgentBatchDelay = 50 * time.Millisecond
 
-func serveFairlead(l net.Listener, size clusterSize) viewServer {
+// startFairleadServer serves generated views on l in the background.
+func startFairleadServer(l net.Listener, size clusterSize) viewServer {
 	s := viewstream.New(viewstream.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
 		md, _ := metadata.FromIncomingContext(ctx)
 		if names := md.Get("name"); len(names) == 1 {
@@ -216,7 +217,7 @@ func (p *publisher) allSubscribersAcked(service string) bool {
 	return t.Versions[slo.VersionKeyOf(r.Published)] == t.Subscribers
 }
 
-// countAcks returns how many acknowledgements service 0 has received for changes of kind k.
+// countAcks counts acknowledgements of changes of kind k to the service that failEndpoint modifies.
 func (p *publisher) countAcks(k slo.Kind) int64 {
 	r, _ := p.server.Acks.Propagation(serviceName(0))
 	return int64(r.Latency[k].Count())
@@ -258,12 +259,12 @@ func (p *publisher) churn(size clusterSize, changesPerSecond float64, d time.Dur
 	}
 	finished := time.Now()
 	// Wait for deferred changes to be published and acknowledged.
-	out := churnResult{Behind: -1}
+	out := churnResult{CatchUpSeconds: -1}
 	settled := make(chan struct{})
 	go func() { p.awaitAcks(size); close(settled) }()
 	select {
 	case <-settled:
-		out.Behind = time.Since(finished).Seconds()
+		out.CatchUpSeconds = time.Since(finished).Seconds()
 	case <-time.After(time.Minute):
 	}
 	after := p.ackTotals()
@@ -274,11 +275,11 @@ func (p *publisher) churn(size clusterSize, changesPerSecond float64, d time.Dur
 		}
 		return due, float64(in) / float64(due)
 	}
-	out.Withdrawals, out.In5 = share(0)
-	_, out.In15 = share(1)
-	out.Additions, out.In30 = share(2)
+	out.RemovalAcks, out.RemovalsAckedIn5s = share(0)
+	_, out.RemovalsAckedIn15s = share(1)
+	out.AdditionAcks, out.AdditionsAckedIn30s = share(2)
 	p.mu.Lock()
-	out.Changes, out.Window = p.changes, p.maxDelay.Seconds()
+	out.Changes, out.MaxDeferralSeconds = p.changes, p.maxDelay.Seconds()
 	p.mu.Unlock()
 	return out
 }

@@ -38,8 +38,7 @@ const servicesPerSubscriber = 10
 
 func serviceName(i int) string { return fmt.Sprintf("service-%03d", i) }
 
-// subscriptions returns a subscriber's services: service 0, where failures are injected, and nine
-// others.
+// subscriptions returns the ten services that a subscriber watches. All subscribers share the first.
 func (size clusterSize) subscriptions(subscriber int) []string {
 	out := []string{serviceName(0)}
 	for k := range servicesPerSubscriber - 1 {
@@ -58,7 +57,7 @@ func endpointAddress(i int) string {
 type viewServer interface {
 	// awaitAcks blocks until every subscriber has acknowledged every update.
 	awaitAcks(size clusterSize)
-	// failEndpoint removes an endpoint of service 0 and returns the acknowledgement latency.
+	// failEndpoint removes an endpoint that all subscribers watch, and returns their ack latency.
 	failEndpoint(size clusterSize) (p99, p999 time.Duration)
 	// restoreEndpoint restores that endpoint and waits for the acknowledgements.
 	restoreEndpoint(size clusterSize)
@@ -68,12 +67,14 @@ type viewServer interface {
 
 // churnResult describes how subscribers kept up with a sustained stream of endpoint changes.
 type churnResult struct {
-	Changes                int
-	Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
-	In5, In15              float64 // fraction of removals acknowledged within 5 s and 15 s
-	In30                   float64 // fraction of additions acknowledged within 30 s
-	Window                 float64 // longest time for which the server deferred additions, in seconds
-	Behind                 float64 // catch-up time after the last change, in seconds; -1 if over a minute
+	Changes             int
+	RemovalAcks         int64   `json:"Withdrawals"`
+	AdditionAcks        int64   `json:"Additions"`
+	RemovalsAckedIn5s   float64 `json:"In5"`    // fraction of RemovalAcks
+	RemovalsAckedIn15s  float64 `json:"In15"`   // fraction of RemovalAcks
+	AdditionsAckedIn30s float64 `json:"In30"`   // fraction of AdditionAcks
+	MaxDeferralSeconds  float64 `json:"Window"` // longest that the server delayed additions
+	CatchUpSeconds      float64 `json:"Behind"` // from last change to last ack; -1 if over 60
 }
 
 var bytesSent atomic.Int64 // including TLS overhead
@@ -119,9 +120,9 @@ func main() {
 	}
 	var s viewServer
 	if *ours {
-		s = serveFairlead(byteCountingListener{l}, size)
+		s = startFairleadServer(byteCountingListener{l}, size)
 	} else {
-		s = serveXDS(byteCountingListener{l}, size)
+		s = startXDSServer(byteCountingListener{l}, size)
 	}
 	fmt.Println("ready")
 	serveCommands(s, size)

@@ -35,11 +35,11 @@ type xdsServer struct {
 	sent    atomic.Int64
 }
 
-func serveXDS(l net.Listener, size clusterSize) viewServer {
+func startXDSServer(l net.Listener, size clusterSize) viewServer {
 	x := &xdsServer{size: size, removed: map[string]map[int]bool{}}
 	all := map[string]types.Resource{}
 	for i := range size.services {
-		all[serviceName(i)] = x.loadAssignment(serviceName(i))
+		all[serviceName(i)] = x.buildEDSResource(serviceName(i))
 	}
 	x.cache = cache.NewLinearCache(typeEDS, cache.WithInitialResources(all))
 	s := server.NewServer(context.Background(), x.cache, server.CallbackFuncs{
@@ -57,7 +57,7 @@ func serveXDS(l net.Listener, size clusterSize) viewServer {
 	return x
 }
 
-func (x *xdsServer) loadAssignment(name string) *endpointpb.ClusterLoadAssignment {
+func (x *xdsServer) buildEDSResource(name string) *endpointpb.ClusterLoadAssignment {
 	group := &endpointpb.LocalityLbEndpoints{Locality: &core.Locality{Zone: "a"}, LoadBalancingWeight: wrapperspb.UInt32(1)}
 	for i := range x.size.endpoints {
 		if x.removed[name][i] {
@@ -88,7 +88,7 @@ func (x *xdsServer) toggleEndpoint(name string, i int) {
 	} else {
 		x.removed[name][i] = true
 	}
-	if err := x.cache.UpdateResource(name, x.loadAssignment(name)); err != nil {
+	if err := x.cache.UpdateResource(name, x.buildEDSResource(name)); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -121,7 +121,7 @@ func (x *xdsServer) restoreEndpoint(size clusterSize) {
 // churn changes random endpoints for d and measures how long subscribers then take to catch up.
 func (x *xdsServer) churn(size clusterSize, changesPerSecond float64, d time.Duration, _ int) churnResult {
 	start := time.Now()
-	out := churnResult{Behind: -1}
+	out := churnResult{CatchUpSeconds: -1}
 	for ; time.Since(start) < d; out.Changes++ {
 		if wait := time.Until(start.Add(time.Duration(float64(out.Changes) / changesPerSecond * float64(time.Second)))); wait > 0 {
 			time.Sleep(wait)
@@ -131,7 +131,7 @@ func (x *xdsServer) churn(size clusterSize, changesPerSecond float64, d time.Dur
 	finished := time.Now()
 	for time.Since(finished) < time.Minute {
 		if x.acks.Load() >= x.sent.Load() {
-			out.Behind = time.Since(finished).Seconds()
+			out.CatchUpSeconds = time.Since(finished).Seconds()
 			break
 		}
 		time.Sleep(10 * time.Millisecond)

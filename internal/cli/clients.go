@@ -115,7 +115,7 @@ func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 		c.out.line("no endpoints have been published for %s", m.GetService())
 		return
 	}
-	c.out.line("%s: endpoint list %s, connected clients: %d", m.GetService(), m.GetPublished(), m.GetCallers())
+	c.out.line("%s: endpoint list version %s, connected clients: %d", m.GetService(), versionCounter(m.GetPublished()), m.GetCallers())
 	if n := m.GetDisconnected(); n > 0 {
 		c.out.line("%s", c.out.colorize(red, fmt.Sprintf(
 			"Disconnected clients: %d of %d. They count as stale until they reconnect, for up to %s.",

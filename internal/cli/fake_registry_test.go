@@ -21,7 +21,7 @@ func (p *fakeServer) Register(_ context.Context, r lease.Registration) (string, 
 	id := "lease-of-" + r.Service
 	return id, errors.Join(
 		p.put(ownership.Kind, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
-		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
+		p.put(history.KindInstance, id, registry.Instance{ID: id, NumericID: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
 }
 
 func (p *fakeServer) Renew(string, string, fleet.SelfReport) error { return nil }

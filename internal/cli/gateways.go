@@ -20,9 +20,9 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
 		var rows [][]string
 		for _, g := range m.GetGateways() {
-			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), durationText(g.GetLastSeenAge()), orDash(g.GetServing()), orDash(g.GetPersisted()), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
+			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), lastSeenText(g.GetConnected(), g.GetLastSeenAge()), orDash(versionCounter(g.GetServing())), orDash(versionCounter(g.GetPersisted())), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
 		}
-		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTES ROUTES-ON-DISK SERVICES LISTEN HOST-LISTEN", rows)
+		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTE-VERSION VERSION-ON-DISK SERVICES LISTEN HOST-LISTEN", rows)
 		for _, g := range m.GetGateways() {
 			for _, r := range g.GetRejectedRoutes() {
 				c.out.line("gateway %s rejected an update: %s", g.GetName(), r)
@@ -34,14 +34,14 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// gatewayViewsText formats the number of views that g has cached, such as "12" or "12,3-outdated".
+// gatewayViewsText formats the number of views that g has cached, such as "12" or "12 (3 outdated)".
 func gatewayViewsText(g *fairleadv1.GatewayStatus) string {
 	out := fmt.Sprint(g.GetViews())
 	if n := g.GetViewsBehind(); n > 0 {
-		out += fmt.Sprintf(",%d-outdated", n)
+		out += fmt.Sprintf(" (%d outdated)", n)
 	}
-	if !g.GetViewsConnected() {
-		out += ",not-connected"
+	if g.GetConnected() && !g.GetViewsConnected() {
+		out += ", not receiving endpoint updates"
 	}
 	return out
 }

@@ -51,19 +51,19 @@ func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
 // verdictText returns an instance's verdict, with a note if its host is unreachable.
 func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
-		return i.GetVerdict() + "," + string(service.InstanceHostUnreachable)
+		return i.GetVerdict() + " (host unreachable)"
 	}
 	return i.GetVerdict()
 }
 
-// fractionGuardCmd lets an operator accept or decline the ejections that the fraction guard has blocked.
+// fractionGuardCmd lets an operator decide whether to eject the unhealthy instances that the fraction
+// guard keeps in rotation.
 type fractionGuardCmd struct {
 	Accept  acceptEjectionsCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
 	Decline declineEjectionsCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// ejectionFlags selects the service, request group and zone whose blocked ejections an operator accepts
-// or declines.
+// ejectionFlags holds the arguments of `fairlead health guard accept` and `decline`.
 type ejectionFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
@@ -77,16 +77,15 @@ func (cmd *acceptEjectionsCmd) Run(c *invocation, cl *client) error {
 	return c.decideEjections(cl, cmd.ejectionFlags, true)
 }
 
-// declineEjectionsCmd rejects the ejections that the fraction guard has blocked, so the unhealthy
-// instances keep receiving traffic.
+// declineEjectionsCmd confirms that the fraction guard should keep unhealthy instances in rotation.
 type declineEjectionsCmd struct{ ejectionFlags }
 
 func (cmd *declineEjectionsCmd) Run(c *invocation, cl *client) error {
 	return c.decideEjections(cl, cmd.ejectionFlags, false)
 }
 
-// decideEjections accepts or declines the ejections that the fraction guard has blocked, and prints the
-// result.
+// decideEjections submits an operator's decision on the unhealthy instances that the fraction guard
+// keeps in rotation. If accept is set, they are ejected.
 func (c *invocation) decideEjections(cl *client, f ejectionFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	return callAndPrint(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {

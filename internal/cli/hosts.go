@@ -66,7 +66,7 @@ func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 		var rows [][]string
 		for _, h := range m.GetHosts() {
 			rows = append(rows, []string{
-				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), durationText(h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
+				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
 			})
 		}

@@ -30,15 +30,16 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// signalsText formats how many kinds of evidence are arriving, such as "2/3 reporting, last 1s ago".
+// signalsText formats the kinds of evidence that are arriving, such as "probes, requests (1s ago)".
 func signalsText(c *fairleadv1.Confidence) string {
 	switch {
 	case c == nil:
 		return "-"
-	case c.GetAge() == nil:
-		return fmt.Sprintf("0/%d reporting", c.GetDeclared())
+	case len(c.GetFreshClasses()) == 0:
+		return "no recent health data"
 	}
-	return fmt.Sprintf("%d/%d reporting, last %s ago", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
+	names := strings.NewReplacer("self", "self-report", "outcomes", "requests")
+	return fmt.Sprintf("%s (%s ago)", names.Replace(strings.Join(c.GetFreshClasses(), ", ")), c.GetAge().AsDuration())
 }
 
 // explainInstance prints an instance's verdict and the evidence that led to it.
@@ -47,14 +48,24 @@ func (c *invocation) explainInstance(cl *client, service, instance string) error
 	return callAndPrint(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
 		i := m.GetInstance()
 		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
-		c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
+		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
+		if i.GetHostUnreachable() {
+			c.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")
+		}
+		if !serving || !i.GetHostUnreachable() {
+			c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
+		}
 		for _, e := range m.GetEvidence() {
 			c.out.line("evidence  %s", e)
 		}
 		if s := m.GetRequestStats(); s != nil {
 			c.out.line("requests  %s", requestStatsText(s))
 		}
-		c.out.line("next      %s", m.GetNext())
+		if serving && i.GetWeight() == 0 {
+			c.out.line("traffic   none; run `fairlead status %s` to check whether its revision receives traffic", m.GetService())
+		} else {
+			c.out.line("next      %s", m.GetNext())
+		}
 		c.out.printFractionGuards(m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
 			c.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))

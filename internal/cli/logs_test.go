@@ -22,7 +22,7 @@ func TestOverlap_CountsRepeatedLines(t *testing.T) {
 		"empty batch":           {"a b", "", 0},
 	} {
 		if got := countDuplicateLines(strings.Fields(c.seen), strings.Fields(c.next)); got != c.drop {
-			t.Errorf("%s: overlap = %d for %q after %q, want %d", name, got, c.next, c.seen, c.drop)
+			t.Errorf("%s: countDuplicateLines = %d for %q after %q, want %d", name, got, c.next, c.seen, c.drop)
 		}
 	}
 }

@@ -119,6 +119,14 @@ func durationText(d *durationpb.Duration) string {
 	return formatDuration(d.AsDuration())
 }
 
+// lastSeenText formats the time since a peer's last message, which is zero if this leader has none.
+func lastSeenText(connected bool, age *durationpb.Duration) string {
+	if !connected && age.AsDuration() == 0 {
+		return "unknown"
+	}
+	return durationText(age)
+}
+
 func formatTime(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "-"

@@ -270,9 +270,9 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	for _, i := range p.instances {
 		if i.Service == name {
 			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, EnabledSignals: eligibility.DefaultContract().Profile, InstanceStatus: evaluate.InstanceStatus{
-				Confidence: eligibility.Confidence{Fresh: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
-				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
-				Verdict:    view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,
+				Freshness: eligibility.Freshness{Fresh: eligibility.SignalSet{Self: true, Outcomes: true}, Age: 4},
+				Instance:  registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
+				Verdict:   view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,
 				Explanation: eligibility.Explanation{Reason: "a third of requests fail", Signals: []string{"probes: none", "self: ready", "outcomes: 33%"}, Next: "time"},
 			}})
 		}
@@ -310,8 +310,8 @@ func (p *fakeServer) Probers() (all []scheduler.ProberState, unprobed int, obser
 	}, 2, true
 }
 
-func (p *fakeServer) AssessHosts(*service.World) {}
-func (p *fakeServer) Leading() bool              { return true }
+func (p *fakeServer) AssessHosts(*service.ClusterState) {}
+func (p *fakeServer) Leading() bool                     { return true }
 func (p *fakeServer) Epoch() view.Epoch {
 	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
 }
@@ -528,7 +528,7 @@ func (p *fakeServer) do(args []string) error {
 	case "eject": // SERVICE INSTANCE
 		x := history.Record{
 			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingRequests,
-			From: eligibility.Eligible, Reason: "a third of requests fail", Registration: registry.Instance{Handle: 1},
+			From: eligibility.Eligible, Reason: "a third of requests fail", Registration: registry.Instance{NumericID: 1},
 		}
 		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
 	case "trip-guard": // GROUP MODE

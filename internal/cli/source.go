@@ -33,6 +33,7 @@ func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	return nil
 }
 
+// printSourceDiff prints how the instances that each source reports differ from the registered ones.
 func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 	if !m.GetObserving() {
 		p.line("No data yet: the control plane is still starting. Try again shortly.")

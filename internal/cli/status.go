@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -73,7 +74,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	if len(s.GetRevisions()) > 0 {
 		p.line("")
-		p.printRevisions(s.GetRevisions())
+		p.printRevisions(s.GetRevisions(), s.GetTraffic()...)
 	}
 	if len(s.GetInstances()) > 0 {
 		p.line("")
@@ -170,10 +171,14 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	}
 }
 
-func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
+func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus, traffic ...*fairleadv1.TrafficStatus) {
 	var rows [][]string
 	for _, r := range revisions {
-		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
+		state, routed := r.GetState(), func(t *fairleadv1.TrafficStatus) bool { return t.GetRevision() == r.GetName() }
+		if state == string(service.RevisionServing) && len(traffic) > 0 && !slices.ContainsFunc(traffic, routed) {
+			state = "standby"
+		}
+		rows = append(rows, []string{r.GetName(), state, formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
 	p.printTable("REVISION STATE CREATED DIGEST REASON", rows)
 }

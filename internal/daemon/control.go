@@ -52,7 +52,7 @@ type controlRole struct {
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner
-	artifactGC  artifact.Collector
+	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
 

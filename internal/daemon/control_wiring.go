@@ -117,7 +117,7 @@ func (c *controlRole) wireComponents() {
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})
-	c.artifactGC = artifact.NewCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
+	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader,
 		IsStandby: func() bool { return c.hasSharedStore() && !c.elector.Leading() },
@@ -137,7 +137,7 @@ func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.Rep
 	if err != nil {
 		return nil, err
 	}
-	return ingest.ClientHandler(c.discovery.NewClientReporter(id)), nil
+	return ingest.ClientHandler(c.discovery.NewClientReceiver(id)), nil
 }
 
 // reporterID returns "ROLE/NAME" for the client that is reporting outcomes. All instances of a
@@ -150,7 +150,7 @@ func reporterID(ctx context.Context) (string, error) {
 // newRelayOutcomeHandler returns a handler that passes one relay's merged outcome reports to
 // discovery. The handler returns false to close the relay's stream.
 func (c *controlRole) newRelayOutcomeHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
-	return ingest.RelayHandler(c.discovery.NewRelayReporter()), nil
+	return ingest.RelayHandler(c.discovery.NewRelayReceiver()), nil
 }
 
 func newSessionID() string { return ulid.Make().String() }

@@ -23,9 +23,9 @@ const (
 	DefaultAttempts = 3
 	// maxCandidates limits the instances tried per request, even if connecting to them fails.
 	maxCandidates = 8
-	// InstanceHeader is the response header in which a server can return its instance ID. If that is
-	// neither the picked instance nor a restart of it, the address was reused. The request is then
-	// retried if possible, and no failure is reported.
+	// InstanceHeader is the response header in which a server can return its instance ID. It lets the
+	// client detect that an unrelated instance has taken over the address. The request is then retried
+	// if possible, and no failure is reported.
 	InstanceHeader = "Fairlead-Instance"
 )
 

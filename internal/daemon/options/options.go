@@ -45,7 +45,8 @@ type ControlPlane struct {
 	MaxArtifactBytes int64
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
-	// ReconnectFloor is the minimum rate limit for new client connections, per 10 s; zero means 500.
+	// ReconnectFloor is how many clients may connect per 10 s; zero means 500. The limit rises to 5% of
+	// all clients if that is more.
 	ReconnectFloor int
 }
 

@@ -97,7 +97,7 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) stri
 			continue
 		}
 		n += behind
-		at, _ := svc.ackLatency.StaleSince(s.measuredThrough)
+		at, _ := svc.ackLatency.StaleSince(s.lastMeasured)
 		all = append(all, late{name, now - at})
 	}
 	var missing routing.StaleCallers

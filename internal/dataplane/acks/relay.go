@@ -26,7 +26,8 @@ func (t SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
 	return total
 }
 
-// countAtLeastFunc returns a precomputed equivalent of countAtLeast, for repeated lookups.
+// countAtLeastFunc returns a function that counts the subscribers that have acknowledged a given
+// version or a later one. The counts are precomputed.
 func (t SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
 	versions, sums := t.NewestFirst(), []int{0}
 	for i, v := range versions {
@@ -120,7 +121,7 @@ func (s *Subscription) newRelayClientDisconnection(group *reconnectGroup, now ti
 	a, counts := &disconnection{name: "at " + s.sub.Identity(), disconnectedAt: now, group: group}, s.relay.counts
 	// Relays do not report versions per client, so assume the oldest.
 	if v := counts.NewestFirst(); len(v) > 0 && counts.countAtLeast(slo.VersionKey{}) == counts.Subscribers {
-		a.applied, a.measuredThrough = v[len(v)-1], v[len(v)-1]
+		a.applied, a.lastMeasured = v[len(v)-1], v[len(v)-1]
 	}
 	return a
 }
@@ -144,8 +145,8 @@ func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet
 	for _, id := range r.Unsubscribed {
 		if connections[id] > 0 {
 			remove(id, nil)
-		} else if measuredThrough, wasAwaited := sessions.stopAwaiting(id, true); wasAwaited { // closed while the relay was cut off
-			s.service.ackLatency.RecordDepartures(measuredThrough, 1)
+		} else if lastMeasured, wasAwaited := sessions.stopAwaiting(id, true); wasAwaited { // closed while the relay was cut off
+			s.service.ackLatency.RecordDepartures(lastMeasured, 1)
 		}
 	}
 	for _, id := range r.Subscribed {

@@ -15,27 +15,27 @@ import (
 type sessionSet struct {
 	// connections counts open connections by session ID. An old and a new one can overlap.
 	connections map[uint64]int
-	awaited     map[uint64]disconnection
+	awaited     map[uint64]disconnection // sessions expected to reconnect, by ID
 	// The previous leader's sessions that have not reconnected are known only as a count, so they share
 	// one disconnection record.
 	prevLeaderAwaited int
 	prevLeaderRecord  disconnection
-	// Overdue sessions have missed their reconnect deadline. They are kept for maxReconnectWait,
-	// because a later load extends that deadline.
+	// Overdue sessions have missed their reconnect deadline. They are kept for up to maxReconnectWait,
+	// because rate limiting may still extend that deadline.
 	overdue           map[uint64]disconnection
 	prevLeaderOverdue int
-	retryDeadline     *atomicDeadline
+	retryDeadline     *atomicDeadline // when all rate-limited clients should have retried
 	// catchUpUntil is the deadline for reconnected sessions to acknowledge the newest view.
 	catchUpUntil time.Duration
 }
 
 // disconnection describes a client session that lost its connection and is expected to reconnect.
 type disconnection struct {
-	name            string          // describes the client in status output
-	applied         slo.VersionKey  // the oldest view that the client may be using
-	measuredThrough slo.VersionKey  // only later versions count toward its acknowledgement latency
-	disconnectedAt  time.Duration   // on the Tracker.Now clock
-	group           *reconnectGroup // determines its reconnect deadline
+	name           string          // describes the client in status output
+	applied        slo.VersionKey  // the oldest view that the client may be using
+	lastMeasured   slo.VersionKey  // newest view already counted in its latency statistics
+	disconnectedAt time.Duration   // on the Tracker.Now clock
+	group          *reconnectGroup // determines its reconnect deadline
 }
 
 // maxReconnectWait is the longest time that a disconnected client can delay stopping an instance.
@@ -67,41 +67,41 @@ type reconnectGroup struct {
 	slack         time.Duration // extra time allowed for failure detection, backoff and jitter
 }
 
-// connect records a new connection from a client and stops waiting for that client to reconnect. The
-// results are those of stopAwaiting, or zero if the client was already connected.
-func (x *sessionSet) connect(sessionID uint64, hasCachedView bool, now time.Duration) (measuredThrough slo.VersionKey, wasAwaited bool) {
+// connect records a new connection from a client, and reports whether the client was expected to
+// reconnect. If so, lastMeasured is the newest view already counted in its latency statistics.
+func (x *sessionSet) connect(sessionID uint64, hasCachedView bool, now time.Duration) (lastMeasured slo.VersionKey, wasAwaited bool) {
 	x.connections[sessionID]++
 	if x.connections[sessionID] > 1 {
-		return measuredThrough, false
+		return lastMeasured, false
 	}
 	_, overdue := x.overdue[sessionID]
 	overdue = overdue || hasCachedView && x.prevLeaderOverdue > 0
-	if measuredThrough, wasAwaited = x.stopAwaiting(sessionID, hasCachedView); wasAwaited || overdue && now < x.retryDeadline.load() {
+	if lastMeasured, wasAwaited = x.stopAwaiting(sessionID, hasCachedView); wasAwaited || overdue && now < x.retryDeadline.load() {
 		x.catchUpUntil = now + routing.AckGracePeriod
 	}
-	return measuredThrough, wasAwaited
+	return lastMeasured, wasAwaited
 }
 
 // stopAwaiting stops waiting for a client to reconnect, and reports whether it was awaited. If so,
-// measurement of its acknowledgement latency resumes after view version measuredThrough.
-func (x *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (measuredThrough slo.VersionKey, wasAwaited bool) {
+// lastMeasured is the newest view already counted in its latency statistics. An unknown client with a
+// cached view is assumed to be one of the previous leader's.
+func (x *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (lastMeasured slo.VersionKey, wasAwaited bool) {
 	if record, ok := x.awaited[sessionID]; ok {
 		delete(x.awaited, sessionID)
-		return record.measuredThrough, true
+		return record.lastMeasured, true
 	}
 	if _, ok := x.overdue[sessionID]; ok {
 		delete(x.overdue, sessionID)
-		return measuredThrough, false
+		return lastMeasured, false
 	}
-	// An unknown client with a cached view is assumed to come from the previous leader.
 	if hasCachedView && x.prevLeaderOverdue > 0 {
 		x.prevLeaderOverdue--
 	}
 	if hasCachedView && x.prevLeaderAwaited > 0 {
 		x.prevLeaderAwaited--
-		return measuredThrough, true
+		return lastMeasured, true
 	}
-	return measuredThrough, false
+	return lastMeasured, false
 }
 
 // disconnect removes one of a client's connections, and reports whether a reconnect is now expected.
@@ -163,8 +163,8 @@ func (x *sessionSet) reconnectTimeLeft(sessionID uint64, now time.Duration) time
 	return max(0, x.reconnectDeadline(x.awaited[sessionID])-now)
 }
 
-// expire marks sessions past their reconnect deadline as overdue. It returns the number of newly
-// overdue sessions, grouped by disconnection.measuredThrough.
+// expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
+// keyed by the last view version for which their acknowledgement latency was measured.
 func (x *sessionSet) expire(now time.Duration) map[slo.VersionKey]int {
 	expired := map[slo.VersionKey]int{}
 	if x.prevLeaderAwaited > 0 && now >= x.reconnectDeadline(x.prevLeaderRecord) {
@@ -174,7 +174,7 @@ func (x *sessionSet) expire(now time.Duration) map[slo.VersionKey]int {
 	for sessionID, record := range x.awaited {
 		if now >= x.reconnectDeadline(record) {
 			x.overdue[sessionID] = record
-			expired[record.measuredThrough]++
+			expired[record.lastMeasured]++
 			delete(x.awaited, sessionID)
 		}
 	}

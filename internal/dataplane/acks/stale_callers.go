@@ -43,9 +43,9 @@ func (t *Tracker) StaleCallers(service string, instances []string) (stale routin
 	return stale
 }
 
-// staleCallers returns the connected clients whose view may be older than minVersion. It omits
-// clients that have run out of time to acknowledge. Each has graceLeft (possibly negative) plus its
-// ExtraGrace.
+// staleCallers returns the connected clients that still have time to acknowledge minVersion and have
+// not done so. graceLeft is the time until the standard deadline, negative if it has passed.
+// Subscriber.ExtraGrace extends that deadline for individual clients.
 func (svc *serviceState) staleCallers(minVersion slo.VersionKey, graceLeft time.Duration) (stale routing.StaleCallers) {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()

@@ -38,13 +38,13 @@ func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
 // Subscription tracks the view version that one subscriber has acknowledged for one service. Pass a
 // zero value to [Tracker.Join]. It must not be copied or used concurrently.
 type Subscription struct {
-	sub             *Subscriber
-	service         *serviceState // nil before Join and after Leave
-	index           int32         // position in service.subscriptions
-	sentToLeader    bool          // relay processes only: included in a RelayReport
-	applied         view.Version
-	measuredThrough slo.VersionKey // only later versions count toward acknowledgement latency
-	relay           *relayState    // nil unless the subscriber is a relay
+	sub          *Subscriber
+	service      *serviceState // nil before Join and after Leave
+	index        int32         // position in service.subscriptions
+	sentToLeader bool          // relay processes only: included in a RelayReport
+	applied      view.Version
+	lastMeasured slo.VersionKey // newest view already counted in latency statistics
+	relay        *relayState    // nil unless the subscriber is a relay
 }
 
 // Applied returns the version that the subscriber is using, or zero if it has none.
@@ -65,7 +65,7 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 	svc.subscriptions = append(svc.subscriptions, subscription)
 	svc.maxExtraGrace = max(svc.maxExtraGrace, subscriber.ExtraGrace)
 	if svc.newest != nil {
-		subscription.measuredThrough = slo.VersionKeyOf(svc.newest.Version)
+		subscription.lastMeasured = slo.VersionKeyOf(svc.newest.Version)
 	}
 	if subscriber.IsRelay() {
 		subscription.relay = &relayState{connections: map[uint64]int{}}
@@ -73,8 +73,8 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 	}
 	svc.subscriberCount++
 	if !t.cfg.Relay && subscriber.Role != RoleGateway {
-		if measuredThrough, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
-			subscription.measuredThrough = measuredThrough
+		if lastMeasured, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
+			subscription.lastMeasured = lastMeasured
 		}
 	}
 }
@@ -87,9 +87,9 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	if svc := s.service; svc != nil {
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		if n := slo.VersionKeyOf(v); s.relay == nil && s.measuredThrough.Before(n) {
-			svc.ackLatency.Acknowledge(s.measuredThrough, n, 1, t.Now())
-			s.measuredThrough = n
+		if n := slo.VersionKeyOf(v); s.relay == nil && s.lastMeasured.Before(n) {
+			svc.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now())
+			s.lastMeasured = n
 		}
 	}
 	s.applied = v
@@ -110,7 +110,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	} else {
 		svc.subscriberCount--
 		if missing := t.disconnectLocked(s, mayHaveView && s.sub.reconnectGroup != nil); !missing {
-			svc.ackLatency.RecordDepartures(s.measuredThrough, 1)
+			svc.ackLatency.RecordDepartures(s.lastMeasured, 1)
 		}
 	}
 	last := len(svc.subscriptions) - 1
@@ -131,7 +131,7 @@ func (t *Tracker) disconnectLocked(s *Subscription, connectionLost bool) bool {
 	case !t.cfg.Relay:
 		var a *disconnection
 		if connectionLost {
-			a = &disconnection{name: "of " + sub.Identity(), applied: slo.VersionKeyOf(s.applied), measuredThrough: s.measuredThrough, disconnectedAt: t.Now(), group: sub.reconnectGroup}
+			a = &disconnection{name: "of " + sub.Identity(), applied: slo.VersionKeyOf(s.applied), lastMeasured: s.lastMeasured, disconnectedAt: t.Now(), group: sub.reconnectGroup}
 		}
 		return t.ensureSessionsLocked(svc.name).disconnect(sub.Session, a)
 	case s.sentToLeader && connectionLost:

@@ -28,7 +28,7 @@ type Config struct {
 type Tracker struct {
 	cfg       Config
 	startedAt time.Time
-	// load is when all rate-limited clients should have retried. It covers every service,
+	// retryDeadline is when all rate-limited clients should have retried. It covers every service,
 	// because clients are refused before they name their services.
 	retryDeadline atomicDeadline
 
@@ -36,11 +36,11 @@ type Tracker struct {
 	// not contend with each other. All other changes hold it for writing.
 	mu             sync.RWMutex
 	services       map[string]*serviceState
-	sessions       map[string]*sessionSet // by service; empty in a relay process
-	reconnectGroup *reconnectGroup        // newly disconnected clients join this group
+	sessions       map[string]*sessionSet // client processes by service; empty in a relay
+	reconnectGroup *reconnectGroup        // recently disconnected clients, which share a deadline
 	reconnectLimit int                    // connections allowed per admission.Window
 	maxJitter      time.Duration          // longest random delay before a client reconnects
-	pastLatency    [3]slo.Histogram       // of services no longer tracked, by slo.Kind
+	pastLatency    [3]slo.Histogram       // ack latency of services no longer tracked, by slo.Kind
 	loadSamplers   []func() slo.Load      // see AddLoadSampler
 	shedDelay      time.Duration          // delay of non-urgent changes under overload
 	shedReason     string

@@ -35,8 +35,8 @@ func (m MinLimit) RegionLimit(subscribers int) int {
 	return max(cmp.Or(int(m), DefaultMinLimit), subscribers*limitPercent/100)
 }
 
-// ServerLimit returns one server's limit on connections per [Window]: RegionLimit divided by servers.
-// If RegionLimit is enough for all subscribers at once, each server gets it undivided.
+// ServerLimit returns one server's share of the region's limit on connections per [Window]. That
+// limit is 5% of subscribers, but at least m. It is not divided if it admits all subscribers at once.
 func (m MinLimit) ServerLimit(subscribers, servers int) int {
 	limit := m.RegionLimit(subscribers)
 	if subscribers <= limit || servers <= 1 {

@@ -25,7 +25,7 @@ func TestShare_IsFivePercentWithFloor(t *testing.T) {
 		{60_000, 10_000, 1},
 	} {
 		if got := admission.MinLimit(50).ServerLimit(c.population, c.servers); got != c.want {
-			t.Errorf("Share(%d, %d) = %d, want %d", c.population, c.servers, got, c.want)
+			t.Errorf("ServerLimit(%d, %d) = %d, want %d", c.population, c.servers, got, c.want)
 		}
 	}
 }

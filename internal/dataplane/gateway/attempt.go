@@ -13,10 +13,10 @@ import (
 
 // attempt is one try at sending a request to the instance that the queue assigned to it.
 type attempt struct {
-	x       *exchange
-	backend *backend
-	conn    *upstreamConn // nil until connected
-	head    responseHead
+	exchange *exchange
+	backend  *backend
+	conn     *upstreamConn // nil until connected
+	head     responseHead
 	// latency is the time from the end of the request to the final response header. It is zero if the
 	// response came first.
 	latency time.Duration
@@ -26,7 +26,7 @@ type attempt struct {
 	bodyAttached bool
 	// responseStarted is set once the first response byte has arrived.
 	responseStarted bool
-	// Snapshots of connPool.reads and groupQueue.responses, taken just before the request is sent.
+	// Counts of reads from the instance and responses in its request group, taken just before sending.
 	readsBefore, responsesBefore uint64
 	clientWriteFailed            bool
 	reusable                     bool // the response is complete, so conn can be pooled
@@ -35,7 +35,7 @@ type attempt struct {
 
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
 func (x *exchange) runAttempt() (retry bool) {
-	a := attempt{x: x, backend: x.entry.inst.UserData.(*backend)}
+	a := attempt{exchange: x, backend: x.entry.inst.UserData.(*backend)}
 	refused, start := false, time.Now()
 	// Finish with the connection before freeing the credit, even if a panic aborts the response.
 	defer func() {
@@ -63,14 +63,14 @@ func (a *attempt) close() {
 		return
 	}
 	a.closed = true
-	if a.x.body.detach(a.conn, a.reusable) {
+	if a.exchange.body.detach(a.conn, a.reusable) {
 		a.backend.pool.put(a.conn)
 	}
 }
 
 // handleError reports whether the request should be retried. If not, it fails the request.
 func (a *attempt) handleError(err error) bool {
-	x := a.x
+	x := a.exchange
 	nothingSent := a.conn == nil || a.conn.written.Load() == 0
 	switch {
 	case x.canceler.isCanceled():
@@ -117,13 +117,13 @@ func describeFailure(err error, nothingSent bool, retries int) string {
 }
 
 func (a *attempt) describeTarget() string {
-	return a.x.describeTarget() + ", revision " + a.backend.inst.Revision + ": instance " + a.backend.inst.ID
+	return a.exchange.describeTarget() + ", revision " + a.backend.inst.Revision + ": instance " + a.backend.inst.ID
 }
 
 // roundTrip sends the request and forwards the response. If it returns an error, the client has
 // received nothing of the final response.
 func (a *attempt) roundTrip() error {
-	x := a.x
+	x := a.exchange
 	c, err := a.backend.pool.get(x.canceler, x.deadline)
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func (a *attempt) sendBody() error {
 		return nil
 	}
 	a.bodyAttached = true
-	x := a.x
+	x := a.exchange
 	x.body.start()
 	if x.body.src != nil {
 		// Only the response has a deadline, so that long uploads can finish.
@@ -182,7 +182,7 @@ func (a *attempt) sendBody() error {
 
 // readResponse forwards 1xx responses and returns the head of the final response.
 func (a *attempt) readResponse() (responseHead, error) {
-	x, c := a.x, a.conn
+	x, c := a.exchange, a.conn
 	for range max1xxResponses + 1 {
 		if !a.bodyAttached {
 			if err := a.awaitContinue(); err != nil {
@@ -214,7 +214,7 @@ func (a *attempt) readResponse() (responseHead, error) {
 
 // awaitContinue waits up to continueWait for a response, and sends the body if none arrives.
 func (a *attempt) awaitContinue() error {
-	x, c := a.x, a.conn
+	x, c := a.exchange, a.conn
 	if err := c.tcp.SetReadDeadline(earlierTime(x.deadline, time.Now().Add(continueWait))); err != nil {
 		return err
 	}

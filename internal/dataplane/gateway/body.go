@@ -38,16 +38,16 @@ type requestBody struct {
 	buffered []byte
 	// replayable is set while buffered contains everything read so far.
 	replayable       bool
-	dst              *upstreamConn // nil while detached
+	dst              *upstreamConn // connection to the instance; nil between attempts
 	firstByteTimeout time.Duration
-	eof              bool
+	eof              bool // src was read to its end
 	sent             bool // the whole body was written to the current connection
 	sentAt           time.Time
-	stopped          bool
+	stopped          bool // the streaming goroutine must exit
 	readErr          error
-	started          bool
-	reading          atomic.Bool // src has not reached EOF
-	done             chan struct{}
+	started          bool          // the streaming goroutine was launched
+	reading          atomic.Bool   // src is set and eof is not; readable without mu
+	done             chan struct{} // closed when the streaming goroutine exits
 	// abort cancels the request when the body fails.
 	abort func()
 	// timer is used only by the streaming goroutine. awaitingClient is set while it reads src.

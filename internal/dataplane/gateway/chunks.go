@@ -78,7 +78,7 @@ func chunkError(err error) error {
 // finishChunked forwards the final data of a chunked response body, and then its trailers.
 func (a *attempt) finishChunked(finalData []byte) error {
 	mayBlock := a.conn.br.Buffered() == 0
-	if a.x.sentHeader || mayBlock {
+	if a.exchange.sentHeader || mayBlock {
 		a.writeHeader()
 		if err := a.writeToClient(finalData); err != nil {
 			return err
@@ -124,7 +124,7 @@ func (a *attempt) setTrailers(t http.Header) {
 			known[textproto.CanonicalMIMEHeaderKey(textproto.TrimString(k))] = true
 		}
 	}
-	to, flushed := a.x.w.Header(), false
+	to, flushed := a.exchange.w.Header(), false
 	for k, vs := range t {
 		if !allowedTrailer(k) {
 			continue

@@ -158,13 +158,14 @@ func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		s.g.log.Error("rejected an instance announced by a host", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
 	}
 	box.update(func() {
-		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {
-			box.refused[id] += o.GetGrant()
+		if len(id) <= naming.InstanceIDLength && len(box.discardedCredits) < maxPendingRefusals {
+			box.discardedCredits[id] += o.GetGrant()
 		}
 	})
 }
 
-// maxPendingRefusals limits the refusal messages queued for a host that does not read its stream.
+// maxPendingRefusals limits the unsent messages that notify a host that the gateway rejected one of
+// its instances. They accumulate if the host does not read its stream.
 const maxPendingRefusals = 4096
 
 // authorizeOffer checks that the control plane assigned the offered instance to host h.

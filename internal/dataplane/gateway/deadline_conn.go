@@ -43,7 +43,7 @@ func (d *lazyDeadline) set(t time.Time) error {
 	return nil
 }
 
-// tightenLocked ensures that the socket's deadline is no later than the one that the caller set.
+// tightenLocked moves the socket's deadline to d.requested, unless it would already expire by then.
 func (d *lazyDeadline) tightenLocked() error {
 	if d.requested.IsZero() || !d.applied.IsZero() && !d.applied.After(d.requested) {
 		return nil
@@ -56,7 +56,8 @@ func (d *lazyDeadline) applyLocked(t time.Time) error {
 	return d.apply(t)
 }
 
-// setOnSocket sets the socket's deadline to t now. Read and Write still obey the caller's deadline.
+// setOnSocket immediately applies t to the underlying socket, for raw I/O that bypasses deadlineConn.
+// It does not change when deadlineConn's Read and Write time out.
 func (d *lazyDeadline) setOnSocket(t time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

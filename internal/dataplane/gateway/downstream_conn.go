@@ -18,8 +18,7 @@ import (
 type downstreamConn struct {
 	*deadlineConn
 	listener *downstreamListener
-	// skippedRead is set if the last Read returned no data. allowReadAhead enables net/http's
-	// background read.
+	// allowReadAhead turns the suppression off. skippedRead is set if the last Read was suppressed.
 	skippedRead, allowReadAhead atomic.Bool
 	// unreadBody is set if a request body was not fully read. The remaining bytes must not be parsed as
 	// a request, which would allow request smuggling.
@@ -31,13 +30,13 @@ type downstreamConn struct {
 	truncated atomic.Bool
 
 	mu           sync.Mutex
-	canceler     *canceler // of the watched request, or nil
+	canceler     *canceler // cancels the current request on disconnect; may be nil
 	requestStart time.Time
-	ctx          context.Context // of the request
-	// watched is set once disconnect detection has started, by one of the two means below.
+	ctx          context.Context // the current request's context
+	// watched is set once the current request is being monitored for a client disconnect.
 	watched  bool
 	peekDone chan struct{} // closed when the peekForDisconnect goroutine exits
-	unwatch  func() bool   // removes the callback on ctx
+	unwatch  func() bool   // stops monitoring ctx; nil if peekForDisconnect is used instead
 }
 
 // downstreamKey is the context key for a request's downstreamConn.
@@ -77,9 +76,9 @@ func (c *downstreamConn) startRequest(r *http.Request, canceler *canceler, now t
 	c.listener.wakeScanner()
 }
 
-// finishRequest stops disconnect detection. It returns false if the request's canceler may still
-// fire.
-func (c *downstreamConn) finishRequest() bool {
+// finishRequest stops watching for a client disconnect. It reports whether the canceler passed to
+// startRequest is safe to reuse for another request.
+func (c *downstreamConn) finishRequest() (cancelerReusable bool) {
 	c.allowReadAhead.Store(false)
 	c.receivedData.Store(false)
 	c.mu.Lock()

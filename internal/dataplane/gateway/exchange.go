@@ -38,10 +38,11 @@ type exchange struct {
 	queueTimer     *time.Timer // created on first use
 }
 
+// exchangePool recycles per-request state to avoid allocations.
 var exchangePool = sync.Pool{New: func() any {
 	x := &exchange{pooledCanceler: newCanceler()}
 	x.entry.ready = make(chan struct{}, 1)
-	x.entry.UserData = &x.entry
+	x.entry.UserData = &x.entry // leads from the embedded dispatch.Request back to its entry
 	return x
 }}
 

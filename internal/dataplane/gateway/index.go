@@ -12,10 +12,10 @@ import (
 
 // routeIndex is a route table prepared for lookups. It is immutable.
 type routeIndex struct {
-	version  view.Version
-	hosts    map[string]target   // keyed by normalized host name
-	services map[string]*service // keyed by service name
-	// hostnames lists the host names of live services, sorted and without TAG--- variants.
+	version    view.Version
+	byHostname map[string]target   // keyed by normalized HTTP Host header
+	services   map[string]*service // keyed by service name
+	// hostnames lists the DNS names of live services, sorted. It omits the aliases for traffic tags.
 	hostnames []string
 }
 
@@ -45,7 +45,7 @@ func (s *service) firstByteTimeout() time.Duration {
 
 // buildIndex indexes a route table by host name, using newService to convert each route.
 func buildIndex(t *routetable.Table, newService func(routetable.Route) *service) *routeIndex {
-	ix := &routeIndex{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
+	ix := &routeIndex{version: t.Version, byHostname: map[string]target{}, services: map[string]*service{}}
 	// A contested name goes to a live service over a deleted one, then to the service for which it
 	// is the default NAME.localhost, then to the older route.
 	routes := t.Routes()
@@ -78,26 +78,26 @@ func buildIndex(t *routetable.Table, newService func(routetable.Route) *service)
 	return ix
 }
 
-// addHostname routes host and its tagged forms (TAG---host) to r's service, unless host is taken.
+// addHostname routes the DNS name host, and an alias per traffic tag, to r's service if host is free.
 func (ix *routeIndex) addHostname(r routetable.Route, host string) {
-	if _, taken := ix.hosts[host]; taken {
+	if _, taken := ix.byHostname[host]; taken {
 		return
 	}
 	svc := ix.services[r.Service]
-	ix.hosts[host] = target{svc: svc}
+	ix.byHostname[host] = target{svc: svc}
 	if r.Deleted {
 		return
 	}
 	ix.hostnames = append(ix.hostnames, host)
 	for _, s := range r.Splits {
 		if s.Tag != "" {
-			ix.hosts[s.Tag+tagSeparator+host] = target{svc: svc, tag: s.Tag}
+			ix.byHostname[s.Tag+tagSeparator+host] = target{svc: svc, tag: s.Tag}
 		}
 	}
 }
 
 // find returns the target for a Host header.
 func (ix *routeIndex) find(host string) (target, bool) {
-	t, ok := ix.hosts[normalizeHostname(host)]
+	t, ok := ix.byHostname[normalizeHostname(host)]
 	return t, ok
 }

@@ -14,18 +14,18 @@ type outbox struct {
 	wake     chan struct{} // capacity 1
 	replaced chan struct{} // closed when the host reconnects or is evicted
 
-	mu        sync.Mutex
-	welcome   *pb.CreditWelcome   // the stream's first message; nil once sent
-	refused   map[string]int32    // credits dropped as the instance was unreachable or rejected, by its ID
-	returned  map[string]int32    // credits given back to the host, by instance ID
-	withdrawn map[string]struct{} // IDs of instances that get no new requests
-	exited    map[string]struct{} // IDs of exited instances with no connections left
-	demand    map[string]int32    // queue length by request group
+	mu               sync.Mutex
+	welcome          *pb.CreditWelcome   // the stream's first message; nil once sent
+	discardedCredits map[string]int32    // credits that the gateway cannot use and discarded, by instance ID
+	returnedCredits  map[string]int32    // credits given back to the host, by instance ID
+	withdrawn        map[string]struct{} // IDs of instances that get no new requests
+	exited           map[string]struct{} // IDs of exited instances with no connections left
+	demand           map[string]int32    // queue length by request group
 }
 
 func newOutbox() *outbox {
 	return &outbox{
-		wake: make(chan struct{}, 1), replaced: make(chan struct{}), refused: map[string]int32{}, returned: map[string]int32{},
+		wake: make(chan struct{}, 1), replaced: make(chan struct{}), discardedCredits: map[string]int32{}, returnedCredits: map[string]int32{},
 		withdrawn: map[string]struct{}{}, exited: map[string]struct{}{}, demand: map[string]int32{},
 	}
 }
@@ -44,9 +44,9 @@ func (o *outbox) addCommand(c *dispatch.Command) {
 		id := c.Instance.ID
 		switch c.Verb {
 		case dispatch.ReturnCredits:
-			o.returned[id] += int32(c.N)
+			o.returnedCredits[id] += int32(c.N)
 		case dispatch.ReportRefused:
-			o.refused[id] += int32(c.N)
+			o.discardedCredits[id] += int32(c.N)
 		case dispatch.Withdraw:
 			o.withdrawn[id] = struct{}{}
 		}
@@ -57,8 +57,8 @@ func (o *outbox) addCommand(c *dispatch.Command) {
 func (o *outbox) dropCreditUpdates(instance string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	delete(o.returned, instance)
-	delete(o.refused, instance)
+	delete(o.returnedCredits, instance)
+	delete(o.discardedCredits, instance)
 }
 
 // flush empties the outbox and returns its messages in protocol order.
@@ -70,12 +70,12 @@ func (o *outbox) flush() []*pb.ExchangeResponse {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Welcome{Welcome: o.welcome}})
 		o.welcome = nil
 	}
-	for id, n := range o.refused {
+	for id, n := range o.discardedCredits {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{
 			Refused: &pb.ConnectionRefused{Instance: id, Credits: n, Reason: "connection refused or offer rejected"},
 		}})
 	}
-	for id, n := range o.returned {
+	for id, n := range o.returnedCredits {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Returned{Returned: &pb.CreditReturn{Instance: id, Credits: n}}})
 	}
 	for id := range o.withdrawn {
@@ -87,8 +87,8 @@ func (o *outbox) flush() []*pb.ExchangeResponse {
 	for g, n := range o.demand {
 		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: g, Waiting: n}}})
 	}
-	clear(o.refused)
-	clear(o.returned)
+	clear(o.discardedCredits)
+	clear(o.returnedCredits)
 	clear(o.withdrawn)
 	clear(o.exited)
 	clear(o.demand)

@@ -27,9 +27,9 @@ func (a *attempt) recordOutcome(err error) {
 		s.bytes.Add(uint64(a.conn.written.Load() + a.conn.received.Load()))
 	}
 	switch {
-	case a.x.canceler.isCanceled():
+	case a.exchange.canceler.isCanceled():
 		if a.abandonedDuringStall(time.Now()) {
-			a.x.g.metrics.unanswered.Inc()
+			a.exchange.g.metrics.unanswered.Inc()
 			s.unanswered.Add(1)
 			s.failed.Add(1)
 		}

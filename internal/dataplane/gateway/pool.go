@@ -125,7 +125,7 @@ func (p *connPool) signalIfDrainedLocked() {
 	}
 }
 
-// closeIdleConns closes connections that have been idle for at least d.
+// closeIdle closes connections that have been idle for at least d.
 func (p *connPool) closeIdle(d time.Duration) {
 	now := time.Now()
 	p.mu.Lock()

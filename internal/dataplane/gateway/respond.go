@@ -40,14 +40,14 @@ func (a *attempt) forwardResponse(f framing) error {
 		err = a.copyBody(f)
 	}
 	// Do not reuse a connection that a cancellation may be closing.
-	if a.reusable = f.keepAlive && err == nil && a.conn.br.Buffered() == 0; !a.x.canceler.clearCloser() {
+	if a.reusable = f.keepAlive && err == nil && a.conn.br.Buffered() == 0; !a.exchange.canceler.clearCloser() {
 		a.reusable = false
 	}
-	if err != nil && a.x.sentHeader {
+	if err != nil && a.exchange.sentHeader {
 		if !a.clientWriteFailed {
 			a.recordOutcome(err) // the instance truncated the response
 		}
-		a.x.client.truncated.Store(!f.noBody && (f.chunked || f.length < 0) && !a.x.r.ProtoAtLeast(1, 1))
+		a.exchange.client.truncated.Store(!f.noBody && (f.chunked || f.length < 0) && !a.exchange.r.ProtoAtLeast(1, 1))
 		panic(http.ErrAbortHandler)
 	}
 	return err
@@ -55,7 +55,7 @@ func (a *attempt) forwardResponse(f framing) error {
 
 // writeHeader forwards the response head. Later calls do nothing.
 func (a *attempt) writeHeader() {
-	x, h := a.x, a.head
+	x, h := a.exchange, a.head
 	if x.sentHeader {
 		return
 	}
@@ -74,7 +74,7 @@ func (a *attempt) writeHeader() {
 
 // addGatewayHeaders sets the request ID, revision and route table version.
 func (a *attempt) addGatewayHeaders(dst http.Header) {
-	x := a.x
+	x := a.exchange
 	v := [3]string{x.id, a.backend.inst.Revision, x.entry.rules.VersionText}
 	dst["X-Request-Id"] = v[0:1:1]
 	if !x.g.cfg.HideRouteHeaders {
@@ -124,7 +124,7 @@ func (a *attempt) copyN(n int64) error {
 }
 
 func (a *attempt) writeToClient(p []byte) error {
-	_, err := a.x.w.Write(p)
+	_, err := a.exchange.w.Write(p)
 	a.clientWriteFailed = a.clientWriteFailed || err != nil
 	return err
 }
@@ -152,7 +152,7 @@ func (a *attempt) copyToClient(src io.Reader) error {
 }
 
 func (a *attempt) flushToClient() {
-	if f, ok := a.x.w.(http.Flusher); ok {
+	if f, ok := a.exchange.w.(http.Flusher); ok {
 		f.Flush()
 	}
 }

@@ -184,8 +184,9 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 	return decided
 }
 
-// enqueue submits a request, and returns false if it must wait. A retry ignores the queue limit.
-func (gq *groupQueue) enqueue(t *queueEntry, now time.Duration, retry bool) bool {
+// enqueue submits a request and reports whether it was immediately assigned, rejected or rerouted.
+// Otherwise the caller must wait on t.ready. A full queue rejects all requests except retries.
+func (gq *groupQueue) enqueue(t *queueEntry, now time.Duration, retry bool) (decided bool) {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
 	if retry {

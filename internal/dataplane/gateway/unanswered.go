@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// DefaultAbandonedAfter is the default for [Config.AbandonedAfter]. It equals the default probe
-// interval and exceeds typical GC pauses, cold starts and disk stalls.
+// DefaultAbandonedAfter is how long an instance may be unresponsive before requests that clients
+// abandon count as its failures. It equals the default probe interval and exceeds typical GC pauses,
+// cold starts and disk stalls.
 const DefaultAbandonedAfter = 5 * time.Second
 
 // stallTracker measures how long clients waited for an instance before disconnecting. Any data from
 // the instance resets it.
 type stallTracker struct {
 	mu            sync.Mutex
-	reads         uint64        // the pool's read count when the stall started
-	waited        time.Duration // total; overlapping waits count once
+	reads         uint64        // number of reads from the instance before the stall
+	waited        time.Duration // total client wait; overlapping waits count once
 	lastAbandoned time.Time     // time of the latest disconnect
 }
 
@@ -36,14 +37,14 @@ func (s *stallTracker) recordAbandoned(readCount uint64, sentAt, now time.Time) 
 // instance is stalled if it keeps clients waiting for AbandonedAfter without sending any data, while
 // its peers respond.
 func (a *attempt) abandonedDuringStall(now time.Time) bool {
-	if a.conn == nil || a.x.g.aborting.Load() {
+	if a.conn == nil || a.exchange.g.aborting.Load() {
 		return false
 	}
 	p := a.backend.pool
-	sentAt, sent := a.x.body.sentTime()
+	sentAt, sent := a.exchange.body.sentTime()
 	if !sent || p.reads.Load() != a.readsBefore || p.tunnels.Load() > 0 {
 		return false
 	}
 	waited := a.backend.stall.recordAbandoned(a.readsBefore, sentAt, now)
-	return waited >= a.x.g.cfg.AbandonedAfter && a.backend.queue.responses.Load() != a.responsesBefore
+	return waited >= a.exchange.g.cfg.AbandonedAfter && a.backend.queue.responses.Load() != a.responsesBefore
 }

@@ -44,7 +44,7 @@ func (x *exchange) validUpgrade(upgrade []string) bool {
 // switchProtocols forwards a 101 response and tunnels between the client and the instance. The
 // request counts against the instance's concurrency limit until both directions close.
 func (a *attempt) switchProtocols(h responseHead) error {
-	x, c := a.x, a.conn
+	x, c := a.exchange, a.conn
 	if to := h.header["Upgrade"]; !x.validUpgrade(to) {
 		return fmt.Errorf("%w: switched to protocol %q, but the client requested %q", errMalformed, strings.Join(to, ", "), x.upgrade)
 	}

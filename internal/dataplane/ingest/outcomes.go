@@ -9,7 +9,7 @@ import (
 
 // A Sink receives the batches of request outcomes that one client reports.
 type Sink interface {
-	// AddWireBytes records the size in bytes of a report and of the requests that it covers.
+	// AddWireBytes adds the size of a report, and of the requests that it covers, to the metrics.
 	AddWireBytes(reportBytes, trafficBytes uint64)
 	SetCaller(outcome.Caller)
 	// Submit processes a batch. It returns false if this server is not accepting reports.
@@ -18,6 +18,7 @@ type Sink interface {
 
 // A MergedSink receives the request outcomes that one relay has merged from its clients.
 type MergedSink interface {
+	// AddWireBytes adds the size of clients' reports, and of the requests they cover, to the metrics.
 	AddWireBytes(reportBytes, trafficBytes uint64)
 	Submit(outcome.MergedBatch) (accepted bool)
 }
@@ -36,11 +37,12 @@ func ClientHandler(s Sink) func(*pb.ReportOutcomesRequest) bool {
 	}
 }
 
-// RelayHandler is like [ClientHandler] for reports in which a relay merged its clients' outcomes.
+// RelayHandler returns a function that decodes a relay's merged outcome reports and submits them to
+// s. The function reports whether s accepted the report.
 func RelayHandler(s MergedSink) func(*pb.ReportMergedRequest) bool {
 	return func(m *pb.ReportMergedRequest) bool {
 		s.AddWireBytes(m.GetBytes(), min(m.GetTrafficBytes(), maxInstanceBytes*uint64(len(m.GetRows()))))
-		return s.Submit(decodeMerged(m))
+		return s.Submit(decodeRelayBatch(m))
 	}
 }
 
@@ -59,85 +61,85 @@ func DecodeOutcomes(messages []*pb.InstanceOutcomes) (out []outcome.Observation,
 	return out, trafficBytes
 }
 
-// EncodeMerged converts the request outcomes that a relay merged from its clients to protobuf.
-func EncodeMerged(s outcome.MergedBatch) *pb.ReportMergedRequest {
+// EncodeRelayBatch converts the request outcomes that a relay merged from its clients to protobuf.
+func EncodeRelayBatch(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
-		Sequence: s.Sequence, Reporters: uint32(s.Reports), Callers: s.Labels, Groups: convertAll(s.Services, callerGroupToProto),
+		Sequence: s.Sequence, Reporters: uint32(s.Reports), Callers: s.Labels, Groups: convertAll(s.ServiceSubtotals, serviceSubtotalToProto),
 	}
 	for _, x := range s.Instances {
 		row := &pb.MergedOutcomes{
-			Instance: x.Instance, Total: callerOutcomesToProto(outcome.Subtotal{Outcomes: x.Outcomes}),
-			Zones: convertAll(x.Zones, callerOutcomesToProto), Revisions: convertAll(x.Revisions, callerOutcomesToProto),
+			Instance: x.Instance, Total: subtotalToProto(outcome.Subtotal{Outcomes: x.Outcomes}),
+			Zones: convertAll(x.Zones, subtotalToProto), Revisions: convertAll(x.Revisions, subtotalToProto),
 			Requests: x.Stats.Requests, Errors: x.Stats.Errors,
 			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency,
 		}
 		if len(x.Zones)+len(x.Revisions) > 0 {
-			row.HealthyCallers = callerOutcomesToProto(outcome.Subtotal{Outcomes: x.Healthy})
+			row.HealthyCallers = subtotalToProto(outcome.Subtotal{Outcomes: x.Healthy})
 		}
 		m.Rows = append(m.Rows, row)
 	}
 	return m
 }
 
-func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
-	rows := make([]outcome.Merged, len(m.GetRows()))
+func decodeRelayBatch(m *pb.ReportMergedRequest) outcome.MergedBatch {
+	rows := make([]outcome.MergedOutcomes, len(m.GetRows()))
 	for i, r := range m.GetRows() {
 		x := &rows[i]
-		x.Instance, x.Outcomes = r.GetInstance(), callerOutcomesFromProto(r.GetTotal()).Outcomes
-		x.Zones, x.Revisions = convertAll(r.GetZones(), callerOutcomesFromProto), convertAll(r.GetRevisions(), callerOutcomesFromProto)
-		x.Healthy = callerOutcomesFromProto(r.GetHealthyCallers()).Outcomes
+		x.Instance, x.Outcomes = r.GetInstance(), subtotalFromProto(r.GetTotal()).Outcomes
+		x.Zones, x.Revisions = convertAll(r.GetZones(), subtotalFromProto), convertAll(r.GetRevisions(), subtotalFromProto)
+		x.Healthy = subtotalFromProto(r.GetHealthyCallers()).Outcomes
 		x.Stats.Requests, x.Stats.Errors = r.GetRequests(), r.GetErrors()
 		x.Stats.BusyMicros, x.Stats.Latency = r.GetBusyMicros(), r.GetLatency()
 	}
 	return outcome.MergedBatch{
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
-		Services: convertAll(m.GetGroups(), callerGroupFromProto), Instances: rows,
+		ServiceSubtotals: convertAll(m.GetGroups(), serviceSubtotalFromProto), Instances: rows,
 	}
 }
 
-// callerOutcomesToProto encodes the outcomes from one subset of callers, such as a zone.
-func callerOutcomesToProto(p outcome.Subtotal) *pb.MergedPart {
+// subtotalToProto encodes the outcomes from one subset of callers, such as a zone.
+func subtotalToProto(p outcome.Subtotal) *pb.MergedPart {
 	return &pb.MergedPart{
-		Caller: uint32(p.LabelIndex), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
+		Caller: uint32(p.LabelIndex), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.ExpectedMilliFailures,
 		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
-		Sources: convertAll(p.Sources, reporterCountsToProto), Unanswered: p.Unanswered,
+		Sources: convertAll(p.TopFailingClients, clientFailuresToProto), Unanswered: p.Unanswered,
 	}
 }
 
-// callerOutcomesFromProto decodes the outcomes from one subset of callers, such as a zone.
-func callerOutcomesFromProto(m *pb.MergedPart) outcome.Subtotal {
+// subtotalFromProto decodes the outcomes from one subset of callers, such as a zone.
+func subtotalFromProto(m *pb.MergedPart) outcome.Subtotal {
 	return outcome.Subtotal{LabelIndex: int(m.GetCaller()), Outcomes: outcome.Outcomes{
-		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
+		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), ExpectedMilliFailures: m.GetExpected(),
 		Reporters: outcome.ClientSet(m.GetReporters()), Failing: outcome.ClientSet(m.GetFailingReporters()), Refused: outcome.ClientSet(m.GetRefusedReporters()),
-		Sources: convertAll(m.GetSources(), reporterCountsFromProto), Unanswered: m.GetUnanswered(),
+		TopFailingClients: convertAll(m.GetSources(), clientFailuresFromProto), Unanswered: m.GetUnanswered(),
 	}}
 }
 
-func callerGroupToProto(g outcome.ServiceSubtotal) *pb.MergedGroup {
+func serviceSubtotalToProto(g outcome.ServiceSubtotal) *pb.MergedGroup {
 	return &pb.MergedGroup{
 		Service: g.Service, Revision: g.IsRevision, Caller: uint32(g.LabelIndex), Results: g.Results, Failed: g.Failed,
 		Reporters: uint64(g.Reporters), Failing: uint64(g.Failing),
 	}
 }
 
-func callerGroupFromProto(m *pb.MergedGroup) outcome.ServiceSubtotal {
+func serviceSubtotalFromProto(m *pb.MergedGroup) outcome.ServiceSubtotal {
 	return outcome.ServiceSubtotal{
 		Service: m.GetService(), IsRevision: m.GetRevision(), LabelIndex: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
 		Reporters: outcome.ClientSet(m.GetReporters()), Failing: outcome.ClientSet(m.GetFailing()),
 	}
 }
 
-func reporterCountsToProto(s outcome.ClientFailures) *pb.FailureSource {
+func clientFailuresToProto(s outcome.ClientFailures) *pb.FailureSource {
 	return &pb.FailureSource{
 		Identity: s.Identity, Results: s.Results, Failed: s.Failed,
-		Compared: s.Compared, Expected: s.Expected,
+		Compared: s.Compared, Expected: s.ExpectedMilliFailures,
 	}
 }
 
-func reporterCountsFromProto(m *pb.FailureSource) outcome.ClientFailures {
+func clientFailuresFromProto(m *pb.FailureSource) outcome.ClientFailures {
 	return outcome.ClientFailures{Identity: m.GetIdentity(), Sample: outcome.Sample{
 		Results: m.GetResults(), Failed: m.GetFailed(),
-		Compared: m.GetCompared(), Expected: m.GetExpected(),
+		Compared: m.GetCompared(), ExpectedMilliFailures: m.GetExpected(),
 	}}
 }
 

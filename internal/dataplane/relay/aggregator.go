@@ -101,11 +101,11 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	batch := a.merger.Flush()
-	if excess := len(batch.Instances) - outcome.MaxMergedRows; excess > 0 {
+	if excess := len(batch.Instances) - outcome.MaxRelayBatchInstances; excess > 0 {
 		a.dropped += uint64(excess)
-		batch.Instances = batch.Instances[:outcome.MaxMergedRows]
+		batch.Instances = batch.Instances[:outcome.MaxRelayBatchInstances]
 	}
-	m := ingest.EncodeMerged(batch)
+	m := ingest.EncodeRelayBatch(batch)
 	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
 	a.reportBytes, a.trafficBytes = 0, 0
 	if len(m.Rows) == 0 {

@@ -29,9 +29,9 @@ var _ viewclient.Forwarder = (*Relay)(nil)
 // reportedState records what has been sent to the control plane on the current stream.
 type reportedState struct {
 	relay   *pb.RelayState
-	tallies map[string]*pb.ServiceTally // keyed by service
+	tallies map[string]*pb.ServiceTally // subscriber counts and acknowledged versions, by service
 
-	deferredUntil time.Time // when rate-limited subscribers should have retried
+	retryDeadline time.Time // last reported time by which rate-limited subscribers will retry
 }
 
 // OnWelcome starts serving subscribers with the epoch and region that the control plane announced.
@@ -52,9 +52,9 @@ func (r *Relay) publish(v *view.Service, kind viewdiff.ChangeKind) {
 func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
 	switch m := m.GetMessage().(type) {
 	case *pb.SubscribeResponse_Admission:
-		r.updateAdmission(m.Admission)
+		r.updateConnectionLimits(m.Admission)
 	case *pb.SubscribeResponse_Welcome:
-		r.updateAdmission(m.Welcome.GetAdmission())
+		r.updateConnectionLimits(m.Welcome.GetAdmission())
 	case *pb.SubscribeResponse_RosterRequest:
 		r.mu.Lock()
 		if len(r.rosterRequests) < maxPendingRosters {
@@ -68,7 +68,7 @@ func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
 // maxPendingRosters limits the leader's unanswered requests for subscriber lists.
 const maxPendingRosters = 64
 
-func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
+func (r *Relay) updateConnectionLimits(p *pb.AdmissionParams) {
 	if p.GetShare() == 0 {
 		return
 	}
@@ -77,7 +77,7 @@ func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
 		return
 	}
 	r.server.Admission.SetParams(d)
-	r.saveAdmission(d)
+	r.saveConnectionLimits(d)
 }
 
 // OnConnect forwards subscribers' outcome reports to the control plane.
@@ -148,8 +148,8 @@ func (r *Relay) nextTally() *pb.SubscribeRequest {
 		}
 		m.Services = append(m.Services, t)
 	}
-	if until := r.server.Acks.RetryDeadline(); until.After(now) && until.After(r.reported.deferredUntil) {
-		r.reported.deferredUntil, m.DeferredFor = until, durationpb.New(until.Sub(now))
+	if until := r.server.Acks.RetryDeadline(); until.After(now) && until.After(r.reported.retryDeadline) {
+		r.reported.retryDeadline, m.DeferredFor = until, durationpb.New(until.Sub(now))
 	}
 	if len(m.Services) == 0 && m.DeferredFor == nil {
 		return nil
@@ -157,12 +157,12 @@ func (r *Relay) nextTally() *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: m}}
 }
 
-const admissionFile = "admission.json"
+const connectionLimitsFile = "admission.json" // caches the relay list and connection rate limits
 
-// loadAdmission reads the saved relay list and connection rate limits, so that a relay started during
-// a control-plane outage respects them.
-func (r *Relay) loadAdmission() (d viewstream.AdmissionParams) {
-	path := filepath.Join(r.cfg.Dir, admissionFile)
+// loadConnectionLimits reads the saved relay list and connection rate limits, so that a relay started
+// during a control-plane outage respects them.
+func (r *Relay) loadConnectionLimits() (d viewstream.AdmissionParams) {
+	path := filepath.Join(r.cfg.Dir, connectionLimitsFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return d
@@ -177,10 +177,10 @@ func (r *Relay) loadAdmission() (d viewstream.AdmissionParams) {
 	return d
 }
 
-func (r *Relay) saveAdmission(d viewstream.AdmissionParams) {
+func (r *Relay) saveConnectionLimits(d viewstream.AdmissionParams) {
 	b, err := json.Marshal(d)
 	if err == nil {
-		err = fsutil.RewriteFile(filepath.Join(r.cfg.Dir, admissionFile), b)
+		err = fsutil.RewriteFile(filepath.Join(r.cfg.Dir, connectionLimitsFile), b)
 	}
 	if err != nil {
 		r.cfg.Log.Warn("cannot save the connection rate limit", "error", err)

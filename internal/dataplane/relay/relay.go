@@ -125,7 +125,7 @@ func (c *Config) setDefaults() {
 
 // serveFromDisk offers subscribers the views cached on disk, under the saved connection rate limit.
 func (r *Relay) serveFromDisk() {
-	r.server.Admission.SetParams(r.loadAdmission())
+	r.server.Admission.SetParams(r.loadConnectionLimits())
 	e := r.client.Epoch()
 	if e.IsZero() {
 		return
@@ -171,20 +171,21 @@ func (r *Relay) CacheStatus() viewclient.Status { return r.client.Status() }
 func (r *Relay) Server() *viewstream.Server { return r.server }
 
 const (
-	reportInterval = 200 * time.Millisecond
-	evictInterval  = time.Minute
+	reportInterval = 200 * time.Millisecond // between subscriber reports to the control plane
+	evictInterval  = time.Minute            // between scans for cached views that have no subscriber
 )
 
 // Run keeps the relay's views up to date until ctx is done.
 func (r *Relay) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { r.maintain(ctx) })
+	running.Go(func() { r.runBackgroundTasks(ctx) })
 	return r.client.Run(ctx)
 }
 
-// maintain syncs subscriptions, triggers reports and evicts unused views until ctx is done.
-func (r *Relay) maintain(ctx context.Context) {
+// runBackgroundTasks syncs upstream subscriptions, schedules the relay's status reports to the
+// control plane, and evicts unused views, until ctx is done.
+func (r *Relay) runBackgroundTasks(ctx context.Context) {
 	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
 	linger := time.NewTicker(evictInterval)

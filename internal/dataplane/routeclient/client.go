@@ -77,7 +77,7 @@ type Client struct {
 	statusChanged       notify.Broadcast
 	hooks               []*func(*routetable.Table) // registered by OnChange
 	needFullTable       bool                       // a delta did not match the cached table
-	rejectedIncarnation string                     // of a server rejected as outdated; selects the epoch sent on reconnecting
+	rejectedIncarnation string                     // the last server's incarnation, if its epoch was rejected
 	serverAddr          string                     // empty while disconnected
 	lastSeen            time.Time
 	outageLog           logthrottle.Throttle

@@ -212,7 +212,7 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, Library: c.cfg.Library,
 		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
-	if c.rejectedIncarnation != "" {
+	if c.rejectedIncarnation != "" { // send the epoch that made the last server outdated
 		m.Epoch = wire.EpochProto(c.latest.EpochOf(c.rejectedIncarnation))
 	}
 	if c.needFullTable && m.Serving != nil {

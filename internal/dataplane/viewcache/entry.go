@@ -31,8 +31,8 @@ type Entry struct {
 	orphans map[string]bool
 }
 
-// shrinkWindow is how long an unhealthy endpoint's removal counts towards the limit on removals.
-const shrinkWindow = 10 * time.Minute
+// removalLimitWindow is the sliding window in which a client caps removals of unhealthy endpoints.
+const removalLimitWindow = 10 * time.Minute
 
 // Received returns the view as the server sent it, or nil.
 func (h *Entry) Received() *view.Service {
@@ -42,8 +42,8 @@ func (h *Entry) Received() *view.Service {
 	return h.received
 }
 
-// Serving returns the view to route by, or nil. It is the received view, plus any endpoints that the
-// client refused to remove.
+// Serving returns the view to route by, or nil. It is normally the received view. If updates removed
+// too many endpoints too quickly, it still includes some of them; see [Entry].
 func (h *Entry) Serving() *view.Service {
 	if h == nil {
 		return nil
@@ -83,14 +83,14 @@ func (h *Entry) Apply(change viewdiff.Change, now time.Duration) (*Entry, error)
 		return h, err
 	}
 	next := &Entry{received: received, highestVersions: h.highestVersionsWith(change.To)}
-	next.applyShrinkCap(h, now)
+	next.limitEndpointRemovals(h, now)
 	return next, nil
 }
 
-// applyShrinkCap derives the view to route by from the received view. If that view is unexpectedly
-// empty or removes too many endpoints, some endpoints of oldEntry are kept.
-func (h *Entry) applyShrinkCap(oldEntry *Entry, now time.Duration) {
-	h.serving = h.received
+// limitEndpointRemovals sets h.serving from h.received. If h.received is unexpectedly empty or
+// removes too many endpoints, h.serving keeps some of oldEntry's endpoints.
+func (h *Entry) limitEndpointRemovals(oldEntry *Entry, now time.Duration) {
+	h.serving = h.received // unless the shrink cap applies; see docs/concepts.md
 	old := oldEntry.Serving()
 	if old == nil || h.received.Deleted || h.received.Empty {
 		return
@@ -99,7 +99,7 @@ func (h *Entry) applyShrinkCap(oldEntry *Entry, now time.Duration) {
 	if len(h.received.Endpoints) == 0 && old.InRotation() > 0 {
 		h.removedAt = oldEntry.removedAt
 		h.keepInRotation(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
-		h.nackReason = "the new endpoint list is empty; keeping the previous endpoints"
+		h.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
 		return
 	}
 	removed := h.trackRemovals(oldEntry, now)
@@ -154,7 +154,7 @@ func (h *Entry) trackRemovals(oldEntry *Entry, now time.Duration) (removed []vie
 		return e.RemovalReason == view.RemovedByOverride || !listed && !h.orphans[id]
 	}
 	for id, at := range oldEntry.removedAt {
-		if t, _ := h.received.Endpoint(id); !t.InRotation() && !exempt(id) && now-at <= shrinkWindow {
+		if t, _ := h.received.Endpoint(id); !t.InRotation() && !exempt(id) && now-at <= removalLimitWindow {
 			h.removedAt[id] = at
 		}
 	}

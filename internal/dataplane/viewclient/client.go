@@ -390,7 +390,7 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 	}
 	c.cfg.OnEvent(Event{Kind: ViewApplied, Service: change.Service, Version: change.To})
 	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
-		c.warnLocked("still using earlier endpoints of " + change.Service + " despite an update: " + text)
+		c.warnLocked("service " + change.Service + ": " + text)
 		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
 	x.current, x.rejectReason, x.limitExceeded = next, "", false

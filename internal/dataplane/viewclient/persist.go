@@ -22,7 +22,7 @@ import (
 
 const (
 	viewFileSuffix = ".view"
-	leaderFileName = "marks"
+	leaderFileName = "marks" // holds the high-water marks of leader epochs, and the region
 	relaysFileName = "relays"
 )
 

@@ -54,8 +54,8 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 	for _, b := range blobs {
 		digest := strings.TrimPrefix(b.Name, artifactPrefix)
 		full := s.MaxTotalSize > 0 && c.RemainingBytes > s.MaxTotalSize
-		expired := s.expireIfIdle(b, digest, gracePeriod)
-		if c.Deleted == maxDeletionsPerRun || referenced[digest] || !expired && !(full && s.expireIfIdle(b, digest, minGracePeriod)) {
+		expired := s.checkIdle(b, digest, gracePeriod)
+		if c.Deleted == maxDeletionsPerRun || referenced[digest] || !expired && !(full && s.checkIdle(b, digest, minGracePeriod)) {
 			continue
 		}
 		if err := s.Bucket.Delete(ctx, b.Name); err != nil {
@@ -89,9 +89,9 @@ func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) 
 	return referenced, nil
 }
 
-// expireIfIdle reports whether the artifact was neither uploaded nor requested within maxIdle. If so,
-// it forgets the time of the last request.
-func (s *Store) expireIfIdle(b bucket.Info, digest string, maxIdle time.Duration) bool {
+// checkIdle reports whether the artifact was neither uploaded nor requested within maxIdle. It also
+// drops an idle artifact's entry from s.lastRequested.
+func (s *Store) checkIdle(b bucket.Info, digest string, maxIdle time.Duration) bool {
 	cutoff := s.Now().Add(-maxIdle)
 	at, requested := s.lastRequested.Load(digest)
 	if b.Modified.After(cutoff) || requested && at.(time.Time).After(cutoff) {
@@ -100,30 +100,30 @@ func (s *Store) expireIfIdle(b bucket.Info, digest string, maxIdle time.Duration
 	return !requested || s.lastRequested.CompareAndDelete(digest, at)
 }
 
-// Collector runs [Store.Collect] and reports the results in logs and metrics.
-type Collector struct {
-	store   *Store
-	log     *slog.Logger
-	stored  prometheus.Gauge
-	deleted *prometheus.CounterVec
+// GarbageCollector deletes unreferenced artifacts and reports the results in logs and metrics.
+type GarbageCollector struct {
+	store       *Store
+	log         *slog.Logger
+	storedBytes prometheus.Gauge
+	deleted     *prometheus.CounterVec
 }
 
-// NewCollector returns a garbage collector for s, and registers its metrics with r.
-func NewCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Collector {
-	m := Collector{
+// NewGarbageCollector returns a garbage collector for s, and registers its metrics with r.
+func NewGarbageCollector(s *Store, r *prometheus.Registry, log *slog.Logger) GarbageCollector {
+	m := GarbageCollector{
 		store: s, log: log,
-		stored: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: "artifacts_bytes", Help: "Total size of stored artifacts after the last garbage collection."}),
+		storedBytes: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: "artifacts_bytes", Help: "Total size of stored artifacts after the last garbage collection."}),
 		deleted: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "artifacts_collected_total",
 			Help: "Unreferenced artifacts deleted, by reason: grace period expired (age) or storage limit exceeded (size).",
 		}, []string{"reason"}),
 	}
-	r.MustRegister(m.stored, m.deleted)
+	r.MustRegister(m.storedBytes, m.deleted)
 	return m
 }
 
 // Collect deletes unreferenced artifacts, and warns if the rest exceed the size limit.
-func (c Collector) Collect(ctx context.Context) {
+func (c GarbageCollector) Collect(ctx context.Context) {
 	result, err := c.store.Collect(ctx, GracePeriod)
 	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.DeletedEarly))
 	c.deleted.WithLabelValues("size").Add(float64(result.DeletedEarly))
@@ -131,7 +131,7 @@ func (c Collector) Collect(ctx context.Context) {
 		c.log.Warn("cannot delete unreferenced artifacts", "error", err)
 		return
 	}
-	c.stored.Set(float64(result.RemainingBytes))
+	c.storedBytes.Set(float64(result.RemainingBytes))
 	if result.Deleted > 0 {
 		c.log.Info("deleted unreferenced artifacts", "count", result.Deleted, "early", result.DeletedEarly, "bytes", result.FreedBytes, "remaining_bytes", result.RemainingBytes)
 	}

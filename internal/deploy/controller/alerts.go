@@ -37,7 +37,7 @@ func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
 	if t := c.currentTerm(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
-		for host, message := range t.cluster.world().UnhealthyHosts() {
+		for host, message := range t.cluster.clusterState().UnhealthyHosts() {
 			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
 		}
 	}
@@ -118,7 +118,7 @@ func (s *alertSet) list() []alert.Alert {
 }
 
 // gatewayAlerts returns alerts for unreachable gateways and for problems with their routes.
-func gatewayAlerts(cache *storeCache, w *service.World) (out []alert.Alert) {
+func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out []alert.Alert) {
 	orphans := map[string][]string{} // gateways by service
 	for _, g := range w.Gateways {
 		if g.Stale() {
@@ -157,7 +157,7 @@ func gatewayAlerts(cache *storeCache, w *service.World) (out []alert.Alert) {
 
 // hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
 // unreachable. termAge is the time since this replica became the leader.
-func hostAlerts(cache *storeCache, w *service.World, termAge time.Duration) (out []alert.Alert, unreachable int) {
+func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duration) (out []alert.Alert, unreachable int) {
 	for _, name := range cache.hostNames() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {

@@ -26,10 +26,10 @@ type cluster struct {
 	termStart time.Time // when this replica became the leader
 }
 
-// world returns the current runtime state of the cluster.
-func (c *cluster) world() *service.World {
+// clusterState returns the current runtime state of the cluster.
+func (c *cluster) clusterState() *service.ClusterState {
 	sequence := c.cache.lastSequence()
-	w := &service.World{
+	w := &service.ClusterState{
 		Hosts:       map[string]fleet.HostState{},
 		Instances:   map[string][]fleet.Instance{},
 		ByService:   map[string][]fleet.Instance{},
@@ -89,7 +89,7 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 
 // unreportedHosts returns the hosts that have not yet sent this leader their list of instances. It
 // considers every host known to the store or a gateway, unless it has shut down or is retired.
-func (c *cluster) unreportedHosts(w *service.World) []string {
+func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
 	names := slices.AppendSeq(c.cache.hostNames(), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {

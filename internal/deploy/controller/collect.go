@@ -10,14 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// collectSaga garbage-collects a revision's unneeded instances. If the whole revision is unused, the
-// saga also marks it as retired.
-type collectSaga struct {
+// revisionCleanupSaga garbage-collects a revision's unneeded instances. If the whole revision is
+// unused, the saga also marks it as retired.
+type revisionCleanupSaga struct {
 	op      *operation
 	stopper *stopper
 }
 
-func (c *collectSaga) definition() saga.Definition {
+func (c *revisionCleanupSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkCollect, Version: 1,
 		Steps: []saga.StepDefinition{
@@ -27,7 +27,7 @@ func (c *collectSaga) definition() saga.Definition {
 	}
 }
 
-func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) error {
+func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	name := r.Record.Subject
 	rev := s.Revision(name)
@@ -36,7 +36,7 @@ func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) erro
 		return nil
 	}
 	if !s.Catalog.Value.KeepsRunning(name) {
-		if reason, reached := s.Reachability(c.op.world()).MayRouteToRevision(name); reached {
+		if reason, reached := s.Reachability(c.op.clusterState()).MayRouteToRevision(name); reached {
 			return fmt.Errorf("cannot stop %s: %s", name, reason)
 		}
 		c.stopper.extensionUsed = routing.MaxGraceExtension // the planner has already waited for disconnected callers
@@ -64,7 +64,7 @@ func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) erro
 
 // retire marks the saga's revision as retired. It skips a revision that is still in use, or one that
 // failed to deploy and awaits an operator's decision.
-func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
+func (c *revisionCleanupSaga) retire(_ context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	rev := s.Revision(r.Record.Subject)
 	if !rev.Exists() || s.Catalog.Value.KeepsRunning(r.Record.Subject) || s.IsFailedRelease(r.Record.Subject) {

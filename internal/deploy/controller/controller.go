@@ -153,9 +153,9 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load and
 // UnhealthyReason. It does nothing unless this replica is the leader.
-func (c *Controller) AssessHosts(w *service.World) {
+func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
-		own := t.cluster.world()
+		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 	}
 }
@@ -184,7 +184,7 @@ func (c *Controller) RoutingStatuses(extraServices []string, subscribers func(se
 	for _, s := range t.cache.serviceSnapshots() {
 		all[s.Service] = s
 	}
-	w := t.cluster.world()
+	w := t.cluster.clusterState()
 	out := make([]routing.Status, 0, len(all))
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		out = append(out, all[name].RoutingStatus(w, subscribers(name)))

@@ -47,7 +47,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	d := s.Desired.Value
 	rev := service.Revision{
-		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.world()), Digest: s.DesiredDigest, Force: d.Force,
+		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.clusterState()), Digest: s.DesiredDigest, Force: d.Force,
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, RestartGeneration: d.RestartGeneration,
 	}
@@ -99,7 +99,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
-			w := ds.starter.excludeFullHosts(ds.op.world())
+			w := ds.starter.excludeFullHosts(ds.op.clusterState())
 			var err error
 			placed, err = evictDisconnected(rev, w).ShrinkEjectedFirst(n, w).Grow(n, w)
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
@@ -132,7 +132,7 @@ func ignoreError(err, expected error) error {
 
 // evictDisconnected returns rev with its instances on disconnected hosts marked for removal, so that
 // the rollout does not wait for them. They are stopped when the host reconnects.
-func evictDisconnected(rev service.Revision, w *service.World) service.Revision {
+func evictDisconnected(rev service.Revision, w *service.ClusterState) service.Revision {
 	slots := rev.Slots
 	rev.Slots, rev.Leaving = nil, slices.Clone(rev.Leaving)
 	for _, s := range slots {
@@ -164,7 +164,7 @@ func plural(n int, noun string) string {
 
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
-	rev, w := ds.op.targetRevision(r), ds.op.world()
+	rev, w := ds.op.targetRevision(r), ds.op.clusterState()
 	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
 		return false, nil
 	}
@@ -186,13 +186,13 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
-// verifyInstances reports whether no instance of the new revision is missing from a connected host.
-// If the service forbids overlapping revisions, all other revisions must also have stopped.
+// verifyInstances reports whether the connected hosts still have all their instances of the new
+// revision. If the service forbids overlapping revisions, all others must also have stopped.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
 	if ds.op.isExclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
 	}
-	return len(ds.op.targetRevision(r).Value.MissingSlots(ds.op.world())) == 0, nil
+	return len(ds.op.targetRevision(r).Value.MissingSlots(ds.op.clusterState())) == 0, nil
 }
 
 func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
@@ -209,7 +209,7 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 // verifyReady reports whether all instances of the new revision are still ready.
 func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) {
 	rev := ds.op.targetRevision(r).Value
-	n, _ := ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.world())
+	n, _ := ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.clusterState())
 	return n == len(rev.Slots), nil
 }
 
@@ -305,7 +305,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return nil // only the handover may start an exclusive revision
 	}
 	rev = ds.op.targetRevision(r)
-	if lost := rev.Value.MissingSlots(ds.op.world()); len(lost) > 0 {
+	if lost := rev.Value.MissingSlots(ds.op.clusterState()); len(lost) > 0 {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
@@ -320,7 +320,7 @@ func (ds *deploySaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) er
 		return ds.handover.revert(ctx, r, reason)
 	}
 	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.RoutesTo(s.Routes.Value.Current, r.Record.Subject) {
-		if _, reached := s.Reachability(ds.op.world()).MayRouteToRevision(r.Record.Subject); reached {
+		if _, reached := s.Reachability(ds.op.clusterState()).MayRouteToRevision(r.Record.Subject); reached {
 			return ds.publisher.awaitReachableAcks(ctx)
 		}
 		return nil

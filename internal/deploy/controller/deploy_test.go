@@ -165,7 +165,7 @@ func TestDeploy_FailsIfAllGatewaysAreUnreachable(t *testing.T) {
 
 func TestDeploy_FailsOnRejectedRoute(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.gateways.Gateway("g1").Reject("hello", "no such thing")
+		r.gateways.Gateway("g1").RejectRoutes("hello", "no such thing")
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.within(10*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").FailedStep == "routes" })

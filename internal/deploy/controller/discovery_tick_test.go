@@ -129,7 +129,7 @@ type tickFleet struct {
 // tickClient reports successful requests to every instance of one service.
 type tickClient struct {
 	service  string
-	reporter *engine.ClientReporter
+	reporter *engine.ClientReceiver
 	outcomes []outcome.Observation
 }
 
@@ -198,7 +198,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 	f.instances = make([]*pb.InstanceReport, instances)
 	for s := range f.clients {
 		name, c := fmt.Sprint("s", s), &f.clients[s]
-		c.service, c.reporter = name, f.engine.NewClientReporter("gateway/"+name)
+		c.service, c.reporter = name, f.engine.NewClientReceiver("gateway/"+name)
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
@@ -324,9 +324,9 @@ func runTickProber(s *scheduler.ProberStream) {
 		case <-s.Wake():
 			update := s.NextUpdate()
 			for _, x := range update.Targets {
-				i, found := find(x.Handle)
+				i, found := find(x.NumericID)
 				if !found {
-					targets = slices.Insert(targets, i, target{handle: x.Handle})
+					targets = slices.Insert(targets, i, target{handle: x.NumericID})
 				}
 				targets[i].seconds = max(1, uint32(x.Interval/time.Second))
 			}

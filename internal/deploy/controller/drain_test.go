@@ -46,7 +46,7 @@ func TestHostShutdown_MovesInstancesFirst(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.awaitServing(10*time.Second, "other", "other-00001")
 		minLive := r.trackMinLive("hello-00001")
-		r.hosts.Leave("b")
+		r.hosts.StartShutdown("b")
 		r.within(promptly, "the host is released", func() bool { return r.released("b") != "" })
 		if kind := r.released("b"); kind != "release empty" {
 			t.Errorf("command = %q, want release empty", kind)
@@ -84,7 +84,7 @@ func TestHostShutdown_DoesNotWaitWithoutSpareHost(t *testing.T) {
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.hosts.SetUnschedulable("a", "its disk is full")
-		r.hosts.Leave("b")
+		r.hosts.StartShutdown("b")
 		r.within(3*time.Second, "the host is released", func() bool { return r.released("b") == "release" })
 		if n := len(r.revision("hello-00001").Slots); n != 2 {
 			t.Errorf("slots = %d, want 2", n)
@@ -102,8 +102,8 @@ func TestHostShutdown_ReplacesBeforeLeaseExpires(t *testing.T) {
 		r.gateways.Gateway("g1").SetConnectedHosts("a", "b") // the gateway's last report still lists the host
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.hosts.Leave("b")
-		r.hosts.FinishLeaving("b")
+		r.hosts.StartShutdown("b")
+		r.hosts.FinishShutdown("b")
 		r.within(promptly, "both instances run on host a", func() bool { return r.liveOn("a", "hello-00001") == 2 })
 		time.Sleep(3 * time.Second)
 		if got := c.Alerts(); slices.ContainsFunc(got, func(a alert.Alert) bool { return a.Details["host"] == "b" }) {
@@ -122,7 +122,7 @@ func TestHostShutdown_MovesWarmRevision(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "two")
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
-		r.hosts.Leave("b")
+		r.hosts.StartShutdown("b")
 		r.within(20*time.Second, "the host is released", func() bool { return r.released("b") == "release empty" })
 		if n := r.liveOn("a", "hello-00001"); n != 2 {
 			t.Errorf("warm instances on host a = %d, want 2", n)
@@ -148,7 +148,7 @@ func TestHostShutdown_ExclusiveInstanceStopsFirst(t *testing.T) {
 				t.Error("no instance is live, but requests are not queued")
 			}
 		})
-		r.hosts.Leave(at)
+		r.hosts.StartShutdown(at)
 		r.within(20*time.Second, "the host is released", func() bool { return r.released(at) == "release empty" })
 		r.awaitServing(10*time.Second, "solo", "solo-00001")
 		r.within(10*time.Second, "requests are released", func() bool { return !r.queueing("solo", "g1") })
@@ -195,7 +195,7 @@ func TestHostShutdown_SurvivesFailover(t *testing.T) {
 			r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 			r.awaitServing(10*time.Second, "hello", "hello-00001")
 			minLive := r.trackMinLive("hello-00001")
-			r.hosts.Leave("b")
+			r.hosts.StartShutdown("b")
 			time.Sleep(wait)
 			c.stop()
 			r.start(options{})

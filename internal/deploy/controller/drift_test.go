@@ -48,9 +48,9 @@ func TestDrift_RepairedByNextPass(t *testing.T) {
 			r.awaitServing(10*time.Second, name, name+"-00001")
 		}
 		g := r.gateways.Gateway("g2")
-		g.Tamper("hello", redirectTo("hello-00009"))
+		g.CorruptRoute("hello", redirectTo("hello-00009"))
 		if route, _ := g.Table().Route("hello"); route.Splits[0].Revision != "hello-00009" {
-			t.Fatal("Tamper did not change the route")
+			t.Fatal("CorruptRoute did not change the route")
 		}
 		r.within(2100*time.Millisecond, "the next pass repairs the routes", func() bool { return r.inconsistency("hello") == "" })
 		const wantEvent = "the routes on gateway g2 differed from the published table"
@@ -59,7 +59,7 @@ func TestDrift_RepairedByNextPass(t *testing.T) {
 		})
 		// Drift on disk is detected when the gateway reconnects.
 		g.Stop()
-		g.Tamper("hello", redirectTo("hello-00009"))
+		g.CorruptRoute("hello", redirectTo("hello-00009"))
 		g.Start()
 		r.within(2100*time.Millisecond, "the second repair is counted", func() bool { return r.inconsistency("hello") == "" && repairCount(t, reg, "gateway") == 2 })
 		if r.countEvents("hello", "repair", wantEvent) != 1 {
@@ -82,7 +82,7 @@ func TestDrift_BlocksCollection(t *testing.T) {
 		// The gateway routes to the old revision and applies updates slowly.
 		g := r.gateways.Gateway("g1")
 		g.SetLag(2 * time.Minute)
-		g.Tamper("hello", redirectTo("hello-00001"))
+		g.CorruptRoute("hello", redirectTo("hello-00001"))
 		time.Sleep(90 * time.Second)
 		if len(r.live("hello-00001")) != 1 {
 			t.Error("collected a revision that the gateway routes to")
@@ -106,7 +106,7 @@ func TestDrift_AlertCountsOccurrences(t *testing.T) {
 		g := r.gateways.Gateway("g1")
 		g.SetLag(5 * time.Second) // delays the repair
 		for n := range 3 {
-			g.Tamper("hello", redirectTo("hello-00009"))
+			g.CorruptRoute("hello", redirectTo("hello-00009"))
 			r.within(3*time.Second, "the alert is raised", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })
 			if !c.hasAlert(controller.ReasonGatewayRouteDrift, "count", fmt.Sprint(n+1)) {
 				t.Errorf("want count %d, got alerts %q", n+1, c.Alerts())

@@ -134,7 +134,7 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	}
 	s = h.op.snapshot()
 	rev, n := s.Revision(primaryRevision), s.EffectiveDesired().Instances
-	placed, err := evictDisconnected(rev.Value, h.op.world()).ShrinkEjectedFirst(n, h.op.world()).Grow(n, h.op.world())
+	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkEjectedFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
 	if err != nil {
 		return none, err
 	}
@@ -144,16 +144,16 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	return placed, h.starter.assign(ctx, nil, placed, placed.Slots)
 }
 
-// beginReplacement is the first step in replacing an exclusive revision's instances. It makes
-// gateways queue requests, then commits updatedRev together with extraWrites. It does not stop or
-// start any instance.
-func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, updatedRev service.Doc[service.Revision], extraWrites ...any) error {
-	if err := h.starter.prepare(ctx, r, updatedRev.Value); err != nil {
+// beginReplacement prepares to replace instances that must not overlap with their successors. rev
+// must already list the new slots. It makes gateways queue requests, then commits rev together with
+// extraWrites. It does not stop or start any instance.
+func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], extraWrites ...any) error {
+	if err := h.starter.prepare(ctx, r, rev.Value); err != nil {
 		return err
 	}
 	if err := h.queueRequests(ctx, r, "", h.op.snapshot().AppliedRoute()); err != nil {
 		return err
 	}
-	r.Stage(append(extraWrites, putRevision(updatedRev))...)
+	r.Stage(append(extraWrites, putRevision(rev))...)
 	return r.Checkpoint(ctx)
 }

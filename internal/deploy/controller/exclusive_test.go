@@ -81,7 +81,7 @@ func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
 			r.deployExclusive("solo", "two")
 		},
 		"edit during a host shutdown": func(r *fixture, _ *replica, host string, n int) {
-			r.hosts.Leave(host)
+			r.hosts.StartShutdown(host)
 			time.Sleep(time.Second)
 			r.scaleTo("solo", n)
 		},

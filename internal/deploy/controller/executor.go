@@ -19,7 +19,7 @@ type executor struct {
 	scale       *scaleSaga
 	restart     *restartSaga
 	teardown    *teardownSaga
-	collect     *collectSaga
+	collect     *revisionCleanupSaga
 	repair      *repairer
 	housekeeper *housekeeper
 	metrics     *metrics
@@ -64,7 +64,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			handover: handover,
 		},
 		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper, hosts: cfg.Hosts},
-		collect:  &collectSaga{op: op, stopper: stopper},
+		collect:  &revisionCleanupSaga{op: op, stopper: stopper},
 		repair: &repairer{
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,

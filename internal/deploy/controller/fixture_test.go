@@ -107,7 +107,7 @@ func (r *fixture) start(o options) *replica {
 			<-created
 			return c.AdmitGateway(ctx, g)
 		},
-		Goodbye: func(ctx context.Context, name string) error { return c.DeregisterGateway(ctx, name) },
+		OnDeregister: func(ctx context.Context, name string) error { return c.DeregisterGateway(ctx, name) },
 	})
 	cfg := controller.Config{
 		Store: s, Hosts: &killableHosts{r.hosts, c.dead}, Gateways: c.port,

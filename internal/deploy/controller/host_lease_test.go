@@ -143,7 +143,7 @@ func TestAssessHosts_ReportsLoadAndExpiredHosts(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.hosts.Disconnect("b")
 		time.Sleep(time.Minute)
-		var w service.World
+		var w service.ClusterState
 		c.AssessHosts(&w)
 		if w.Expired["a"] || !w.Expired["b"] || w.Load["a"] == 0 || w.UnhealthyReason("a") != "" {
 			t.Errorf("expired = %v, load = %v, unhealthy = %q; want b expired, and a healthy with load", w.Expired, w.Load, w.UnhealthyReason("a"))

@@ -93,15 +93,15 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) 
 	if slots == 0 && running == 0 {
 		return service.ExitPermission{Empty: true}, true
 	}
-	if err := m.cluster.world().CheckCapacity(); err != nil && slots > 0 {
+	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 {
 		return service.ExitPermission{Reason: err.Error()}, true
 	}
 	return service.ExitPermission{}, false
 }
 
-// watchUnauthorized raises alerts for, and stops, instances that hosts report without a valid
-// assignment token. Such reports are forged, or follow a replacement of the CA. It runs in its own
-// goroutine, so that they cannot delay rollouts.
+// watchUnauthorized raises alerts for, and stops, instances that hosts cannot prove were assigned to
+// them. Such instances are forged, or predate a replacement of the CA. It runs in its own goroutine,
+// so that they cannot delay rollouts.
 func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
@@ -123,12 +123,12 @@ func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	}
 }
 
-// stopUnauthorized stops the given instances, which lack a valid assignment token. It applies the
-// same grace period and routing checks as for any unassigned process.
+// stopUnauthorized stops the given instances, which their hosts cannot prove were assigned to them.
+// It skips those that were only just noticed, or that a gateway may still depend on.
 func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string][]fleet.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	w := m.cluster.world()
+	w := m.cluster.clusterState()
 	w.ByService = byService
 	var strays []fleet.Instance
 	for name := range byService {

@@ -94,7 +94,7 @@ func (h *housekeeper) deleteRoutes(ctx context.Context) error {
 // that they do not block other work.
 func (h *housekeeper) recordExits(ctx context.Context) error {
 	s := h.op.snapshot()
-	list := s.UnrecordedExits(h.op.world())
+	list := s.UnrecordedExits(h.op.clusterState())
 	var staged []any
 	for _, e := range list {
 		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",

@@ -89,8 +89,10 @@ type Callers interface {
 // noopCallers implements Callers for a cluster in which all requests go through gateways.
 type noopCallers struct{}
 
-// ViewReflects always reports the view as up to date, since no client depends on it.
-func (noopCallers) ViewReflects(string, uint64) (reason string, ok bool) { return "", true }
+// ViewReflects always reports that the service's view includes the given store commit.
+func (noopCallers) ViewReflects(service string, commit uint64) (reason string, ok bool) {
+	return "", true
+}
 
 // Withdraw does nothing, since there is no view to remove the instances from.
 func (noopCallers) Withdraw(service string, instances []string) {}

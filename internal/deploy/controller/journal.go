@@ -83,7 +83,7 @@ func progressEvents(oldRecord, newRecord saga.Record) (out alert.List) {
 	case saga.Waiting:
 		add("RetryScheduled", " will be retried in {backoff}", newRecord.Backoff)
 	case saga.Superseded, saga.Failed:
-		add("OperationEnded", " was abandoned; original cause: {error}", newRecord.Error)
+		add("OperationEnded", " ended without completing and will not be retried automatically: {error}", newRecord.Error)
 	}
 	return out
 }

@@ -34,7 +34,7 @@ type membership struct {
 	metrics    *metrics
 	log        *slog.Logger
 
-	// Used only by watchMembers.
+	// Used only by runPeriodicChecks.
 	unreachableFor map[string]time.Duration // how long each gateway has been unreachable
 	unregistered   map[string]bool          // connected gateways that had no record at the last check
 	lostHosts      map[string]bool          // hosts that were lost at the last check
@@ -126,7 +126,7 @@ func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch vie
 // trackLostHosts logs hosts that have just been declared lost. When a lost host reconnects or is
 // retired, it triggers a retry of all failed undo steps, which may have needed that host.
 func (m *membership) trackLostHosts() {
-	w, now := m.cluster.world(), map[string]bool{} // true for hosts that are lost and not retired
+	w, now := m.cluster.clusterState(), map[string]bool{} // true for hosts that are lost and not retired
 	for name := range w.Expired {
 		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lostHosts[name] && !w.Hosts[name].Left && !w.Revoked[name] {
 			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: fairlead hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
@@ -207,8 +207,8 @@ func (m *membership) removeGateway(ctx context.Context, name, reason string, ext
 	}
 }
 
-// watchMembers runs the periodic membership, alert and restore checks until ctx is done.
-func (m *membership) watchMembers(ctx context.Context) {
+// runPeriodicChecks monitors hosts, gateways and any recovery from a backup until ctx is done.
+func (m *membership) runPeriodicChecks(ctx context.Context) {
 	last, recorded := time.Now(), time.Now()
 	for ctx.Err() == nil {
 		retry.Sleep(ctx, memberCheckInterval)
@@ -217,7 +217,7 @@ func (m *membership) watchMembers(ctx context.Context) {
 		m.recovery.checkGatewayEpochs(ctx)
 		m.readmitGateways(ctx)
 		m.trackLostHosts()
-		m.updateAlerts()
+		m.updateClusterAlerts()
 		m.recovery.releaseRestoredRoutes(ctx)
 		m.recovery.resolveRestoreAlert(ctx)
 		last = now
@@ -289,8 +289,9 @@ func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
 			"`fairlead hosts drain %[1]s` before changing its address", connecting.Name, recorded.IP, connecting.IP)
 }
 
-func (m *membership) updateAlerts() {
-	w := m.cluster.world()
+// updateClusterAlerts recomputes the alerts about hosts, gateways and corrupt store records.
+func (m *membership) updateClusterAlerts() {
+	w := m.cluster.clusterState()
 	hosts, unreachable := hostAlerts(m.cache, w, time.Since(m.cluster.termStart))
 	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))

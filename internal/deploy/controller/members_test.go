@@ -109,7 +109,7 @@ func TestRetireGateway_UnblocksCollection(t *testing.T) {
 		if err := c.RetireGateway(r.t.Context(), "g9"); err == nil {
 			t.Error("retiring an unknown gateway succeeded")
 		}
-		if err := r.gateways.Gateway("g1").Goodbye(r.t.Context()); err != nil {
+		if err := r.gateways.Gateway("g1").Deregister(r.t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if _, ok := get[service.Gateway](r, service.KindGateway, "g1"); ok {
@@ -156,7 +156,7 @@ func TestRetireGateway_ResumedGatewayIsReadmitted(t *testing.T) {
 			_, ok := get[service.Gateway](r, service.KindGateway, "g2")
 			return ok
 		})
-		if err := r.gateways.Gateway("g1").Goodbye(r.t.Context()); err != nil {
+		if err := r.gateways.Gateway("g1").Deregister(r.t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)

@@ -6,18 +6,18 @@ import (
 
 // metrics holds the controller's Prometheus metrics. They work even if they are not registered.
 type metrics struct {
-	passDuration      prometheus.Histogram
+	reconcileDuration prometheus.Histogram
 	services          prometheus.Gauge
 	workers           prometheus.Gauge
 	failingServices   prometheus.Gauge
-	needsOperator     prometheus.Gauge
-	restoringServices prometheus.Gauge
+	needsOperator     prometheus.Gauge // services that require manual action
+	restoringServices prometheus.Gauge // services not yet ready after a restore from backup
 	isLeader          prometheus.Gauge
 	sagaAttempts      *prometheus.CounterVec
 	repairs           *prometheus.CounterVec
 
 	sagaFailures     *prometheus.CounterVec
-	failedReleases   prometheus.Gauge
+	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
 	unreachableHosts prometheus.Gauge
 }
 
@@ -29,7 +29,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help}, labels)
 	}
 	m := &metrics{
-		passDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
+		reconcileDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "pass_seconds",
 			Help: "Duration of a reconciliation pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
 		}),
@@ -47,7 +47,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 	}
 	if r != nil {
-		r.MustRegister(m.passDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
+		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
 		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts)
 	}
 	return m

@@ -31,8 +31,8 @@ type operation struct {
 	freesSpace bool   // the work frees disk space, so it may write even when space is low
 }
 
-// world returns the current state of all hosts, instances and gateways.
-func (o *operation) world() *service.World { return o.cluster.world() }
+// clusterState returns the current state of all hosts, instances and gateways.
+func (o *operation) clusterState() *service.ClusterState { return o.cluster.clusterState() }
 
 // errWaitTimeout is returned by operation.await when the condition is not met in time.
 var errWaitTimeout = errors.New("timed out")
@@ -121,7 +121,7 @@ func (o *operation) isExclusive(revision string) bool {
 func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	limit := reportTimeout - time.Since(o.cluster.termStart)
 	err := o.await(ctx, r, max(limit, 0), func() (bool, time.Duration, error) {
-		w := o.world()
+		w := o.clusterState()
 		return !slices.ContainsFunc(slots, func(s service.Slot) bool {
 			h := w.Hosts[s.Host]
 			return !h.Connected || !h.Reported
@@ -134,7 +134,7 @@ func (o *operation) awaitReportsAfterElection(ctx context.Context, r *saga.Run, 
 // controller cannot tell which of the slots already run and which must be started.
 func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	err := o.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
-		hosts := o.world().Hosts
+		hosts := o.clusterState().Hosts
 		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
 		return !slices.ContainsFunc(slots, pending), 0, nil
 	})

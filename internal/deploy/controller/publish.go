@@ -31,7 +31,7 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 	if !s.Routes.Exists() {
 		version = corruptRoutesVersion(s)
 	}
-	next := s.NextRoutesRecord(route, sagaID, reason, p.op.world())
+	next := s.NextRoutesRecord(route, sagaID, reason, p.op.clusterState())
 	next.At = time.Now()
 	return put(key(service.KindRoutes, s.Service), version, next)
 }
@@ -43,7 +43,7 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.R
 	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SameRouting(s.Routes.Value.Current, route) {
 		return nil
 	}
-	if rev := s.UnavailableRevision(route, p.op.world()); rev != "" {
+	if rev := s.UnavailableRevision(route, p.op.clusterState()); rev != "" {
 		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
 	r.SetEffect("published", service.RouteText(route))

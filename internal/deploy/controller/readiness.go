@@ -92,16 +92,16 @@ func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
 }
 
 // countReady returns the number of ready slots and the time until another may become ready.
-func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n int, recheck time.Duration) {
+func (w *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
 	for _, s := range slots {
-		if i, ok := newestInstance(w.rev.Processes(s.ID, world)); ok && len(i.LastLines) > 0 {
+		if i, ok := newestInstance(w.rev.Processes(s.ID, cs)); ok && len(i.LastLines) > 0 {
 			w.lastOutput[s.ID] = i.LastLines
 		}
-		if !world.Hosts[s.Host].Reachable() {
+		if !cs.Hosts[s.Host].Reachable() {
 			w.unreachableHosts[s.Host] = true
 		}
-		live, ok := findLive(w.rev.Processes(s.ID, world), s.Host, w.restartGeneration)
-		if h := world.Hosts[s.Host]; !ok || !h.Reachable() {
+		live, ok := findLive(w.rev.Processes(s.ID, cs), s.Host, w.restartGeneration)
+		if h := cs.Hosts[s.Host]; !ok || !h.Reachable() {
 			delete(w.liveInstances, s.ID)
 			continue
 		}
@@ -149,24 +149,24 @@ func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.In
 
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
 func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, tracker *readyTracker, timeout time.Duration) error {
-	var world *service.World
+	var cs *service.ClusterState
 	err := rd.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
-		world = rd.op.world()
-		n, recheck := tracker.countReady(slots, world)
+		cs = rd.op.clusterState()
+		n, recheck := tracker.countReady(slots, cs)
 		if n == len(slots) {
 			return true, 0, nil
 		}
-		return false, recheck, tracker.checkFatal(slots, world)
+		return false, recheck, tracker.checkFatal(slots, cs)
 	})
 	if !errors.Is(err, errWaitTimeout) {
 		return err
 	}
-	n, _ := tracker.countReady(slots, world)
+	n, _ := tracker.countReady(slots, cs)
 	rule := fmt.Sprintf("each must stay live for %s", tracker.minReady)
 	if timeout < tracker.minReady {
 		rule += ", so raise --ready-timeout"
 	}
-	return tracker.notReadyError(slots, world, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
+	return tracker.notReadyError(slots, cs, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
 		n, len(slots), timeout.Round(time.Second), rule))
 }
 
@@ -183,13 +183,13 @@ const crashLoopDelay = 3 * time.Second
 
 // checkFatal returns an error if waiting longer is pointless, because a host is lost or an instance
 // keeps exiting.
-func (w *readyTracker) checkFatal(slots []service.Slot, world *service.World) error {
+func (w *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState) error {
 	for _, s := range slots {
 		var f *saga.Failure
-		if world.Lost(s.Host) {
+		if cs.Lost(s.Host) {
 			f = newFailure(service.FailureHostUnreachable, "lost contact with host %s, which runs instance %s", s.Host, s.ID)
 		} else {
-			f = w.checkCrashLoop(s, world)
+			f = w.checkCrashLoop(s, cs)
 		}
 		if f != nil {
 			f.LastLines = w.lastOutput[s.ID]
@@ -200,9 +200,9 @@ func (w *readyTracker) checkFatal(slots []service.Slot, world *service.World) er
 }
 
 // checkCrashLoop returns a failure if the slot's process has exited more than maxRestarts times.
-func (w *readyTracker) checkCrashLoop(s service.Slot, world *service.World) *saga.Failure {
+func (w *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
 	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < w.restartGeneration }
-	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
+	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, cs)), replaced))
 	if !ok {
 		return nil
 	}
@@ -229,10 +229,10 @@ func (w *readyTracker) checkCrashLoop(s service.Slot, world *service.World) *sag
 
 // notReadyError explains why the slots were not ready in time. If several failed, it prefers a
 // failure caused by the deployed program to one caused by Fairlead.
-func (w *readyTracker) notReadyError(slots []service.Slot, world *service.World, messagePrefix string) error {
+func (w *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterState, messagePrefix string) error {
 	var first *saga.Failure
 	for _, s := range slots {
-		f := w.diagnoseSlot(s, world, messagePrefix)
+		f := w.diagnoseSlot(s, cs, messagePrefix)
 		if f == nil {
 			continue
 		}
@@ -249,7 +249,7 @@ func (w *readyTracker) notReadyError(slots []service.Slot, world *service.World,
 }
 
 // diagnoseSlot explains why the slot's instance is not ready, or returns nil if it is ready.
-func (w *readyTracker) diagnoseSlot(s service.Slot, world *service.World, messagePrefix string) *saga.Failure {
+func (w *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, messagePrefix string) *saga.Failure {
 	code := service.FailureNotReady
 	if seen, ok := w.liveInstances[s.ID]; ok && time.Since(seen.since) >= w.minReady {
 		if w.unhealthyReasons[s.ID] == "" {
@@ -261,7 +261,7 @@ func (w *readyTracker) diagnoseSlot(s service.Slot, world *service.World, messag
 		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
 			messagePrefix, seen.id, s.ID, s.Host, w.unhealthyReasons[s.ID])
 	}
-	i, ok := newestInstance(w.rev.Processes(s.ID, world))
+	i, ok := newestInstance(w.rev.Processes(s.ID, cs))
 	if !ok {
 		return newFailure(service.FailureHostError, "%s: host %s does not report instance %s", messagePrefix, s.Host, s.ID)
 	}
@@ -304,7 +304,7 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 // hasCapacity reports whether share.Revision has enough live instances to take its traffic. One is
 // enough for a revision that already serves, because scaling and repair add the rest.
 func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
-	s, w := rd.op.snapshot(), rd.op.world()
+	s, w := rd.op.snapshot(), rd.op.clusterState()
 	n := s.EffectiveDesired().Instances
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true

@@ -13,8 +13,8 @@ import (
 func TestReadyTracker_KeepsOutputAcrossRestarts(t *testing.T) {
 	slots := []service.Slot{{ID: "s.0", Host: "a"}}
 	w := newReadyTracker(defaultMinReady, service.Revision{}, 0)
-	seen := func(state fleet.InstanceState, lines ...string) *service.World {
-		return &service.World{
+	seen := func(state fleet.InstanceState, lines ...string) *service.ClusterState {
+		return &service.ClusterState{
 			Hosts:     map[string]fleet.HostState{"a": {Connected: true}},
 			Instances: map[string][]fleet.Instance{"s.0": {{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}}},
 		}

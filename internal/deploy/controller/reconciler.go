@@ -77,7 +77,7 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 		return
 	}
 	start := time.Now()
-	w := r.cluster.world()
+	w := r.cluster.clusterState()
 	for _, s := range services {
 		if !r.canStartWorker(s) {
 			continue
@@ -86,7 +86,7 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 			r.startWorker(ctx, s.Service)
 		}
 	}
-	r.metrics.passDuration.Observe(time.Since(start).Seconds())
+	r.metrics.reconcileDuration.Observe(time.Since(start).Seconds())
 }
 
 // allServices returns the services that are in the store or have a process on any host.
@@ -119,7 +119,7 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 }
 
 // planWork decides what to do next for the service, and tracks problems that need an operator.
-func (r *reconciler) planWork(s *service.Snapshot, w *service.World) service.Work {
+func (r *reconciler) planWork(s *service.Snapshot, w *service.ClusterState) service.Work {
 	r.timers.clearObsolete(s)
 	work := service.Plan(s, w)
 	r.mu.Lock()
@@ -163,7 +163,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 	var last service.Work
 	for {
 		s := r.cache.snapshot(name)
-		work := r.planWork(s, r.cluster.world())
+		work := r.planWork(s, r.cluster.clusterState())
 		if work.Kind == service.WorkNone || ctx.Err() != nil {
 			r.resetBackoff(name)
 			return s

@@ -26,7 +26,7 @@ type repairer struct {
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	_, err := rp.op.commit(ctx,
-		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.world()), "", work.Reason),
+		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.clusterState()), "", work.Reason),
 		requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
 		rp.op.serviceEventWrite("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
@@ -43,7 +43,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
-	if s := rp.op.snapshot(); len(s.UnrecordedInstances(rp.op.world())) > 0 {
+	if s := rp.op.snapshot(); len(s.UnrecordedInstances(rp.op.clusterState())) > 0 {
 		if err := rp.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}
@@ -52,7 +52,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if exclusive && rp.op.snapshot().Routes.Value.Withheld {
 		return nil // planned again when the routes are published
 	}
-	missing := rev.MissingSlots(rp.op.world())
+	missing := rev.MissingSlots(rp.op.clusterState())
 	if err := rp.restartMissing(ctx, rev, missing, work.Reason); err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 		return err
 	}
 	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
-		w := rp.op.world()
+		w := rp.op.clusterState()
 		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
 	})
 	return ignoreError(err, errWaitTimeout)
@@ -70,7 +70,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 // restartMissing restarts instances that are missing on their hosts. If the service forbids
 // overlapping revisions, it first stops any other revision that is running.
 func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, missing []service.Slot, reason string) error {
-	if !rp.op.isExclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.world())) == 0 {
+	if !rp.op.isExclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.clusterState())) == 0 {
 		return rp.starter.assign(ctx, nil, rev, missing)
 	}
 	if err := rp.stopper.checkStoppable(rev.Name); err != nil {
@@ -85,7 +85,7 @@ func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, mi
 func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	rev := s.Revision(work.Revision)
-	placed, err := s.RelocateWarm(rp.op.world())
+	placed, err := s.RelocateWarm(rp.op.clusterState())
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 	}
 	rp.op.log.Warn("stopped unassigned instances", "service", rp.op.service, "reason", work.Reason)
 	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
-		return len(rp.op.snapshot().StraysToStop(rp.op.world())) == 0, 0, nil
+		return len(rp.op.snapshot().StraysToStop(rp.op.clusterState())) == 0, 0, nil
 	})
 	return ignoreError(err, errWaitTimeout)
 }

@@ -27,7 +27,7 @@ func (rs *restartSaga) definition() saga.Definition {
 		Kind: service.WorkRestart, Version: 1,
 		Steps: []saga.StepDefinition{
 			{Name: "replace", Do: rs.replaceAllProcesses, NoUndoReason: "the new processes run the same revision"},
-			{Name: "record", Do: rs.recordRestartGeneration, NoUndoReason: "single atomic commit"},
+			{Name: "record", Do: rs.markRestartComplete, NoUndoReason: "single atomic commit"},
 		},
 	}
 }
@@ -54,7 +54,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 		rev = rs.op.snapshot().Revision(rev.Value.Name)
 		rev.Value.RestartGeneration = restartGen
 		for left := rev.Value.Slots; len(left) > 0; n++ {
-			left = rev.Value.WorstFirst(left, rs.op.world())
+			left = rev.Value.WorstFirst(left, rs.op.clusterState())
 			if err := rs.replaceSlot(ctx, r, rev.Value, left[0]); err != nil {
 				return fmt.Errorf("cannot restart instance %s: %w", left[0].ID, err)
 			}
@@ -69,7 +69,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 // identifies the restart request that the new instances belong to.
 func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, revision string, restartGen int32) error {
 	for range rs.op.snapshot().Revision(revision).Value.Slots {
-		rev, w := rs.op.snapshot().Revision(revision), rs.op.world()
+		rev, w := rs.op.snapshot().Revision(revision), rs.op.clusterState()
 		moves := rev.Value.SlotsToRebalance(w)
 		if len(moves) == 0 {
 			return nil
@@ -87,7 +87,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 	isOld := func(s service.Slot) bool { return s.ID == oldSlot.ID }
 	shrunk := rev.Value
 	shrunk.Slots = slices.DeleteFunc(slices.Clone(shrunk.Slots), isOld)
-	placed, err := shrunk.Grow(len(rev.Value.Slots), rs.op.world())
+	placed, err := shrunk.Grow(len(rev.Value.Slots), rs.op.clusterState())
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one := []service.Slot{slot}
 	w := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true)
-	if n, _ := w.countReady(one, rs.op.world()); n == 1 && rs.atMostOneLive(rev, slot) {
+	if n, _ := w.countReady(one, rs.op.clusterState()); n == 1 && rs.atMostOneLive(rev, slot) {
 		return nil
 	}
 	// The host cannot know which callers still use the old process, so make it run both until the
@@ -136,7 +136,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
 		return err
 	}
-	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.world()), "restart requested"); err != nil {
+	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.clusterState()), "restart requested"); err != nil {
 		return err
 	}
 	if err := rs.starter.assign(ctx, r, rev, one); err != nil {
@@ -149,7 +149,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 // atMostOneLive reports whether the slot's old and new processes no longer overlap.
 func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bool {
 	n := 0
-	for _, i := range rev.Processes(slot.ID, rs.op.world()) {
+	for _, i := range rev.Processes(slot.ID, rs.op.clusterState()) {
 		if i.State == fleet.InstanceLive {
 			n++
 		}
@@ -178,7 +178,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 	return rs.publisher.stopQueueing(ctx, r)
 }
 
-func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) error {
+func (rs *restartSaga) markRestartComplete(_ context.Context, r *saga.Run) error {
 	s := rs.op.snapshot()
 	c := s.Catalog
 	for _, rev := range s.ActiveRevisions() {
@@ -189,7 +189,7 @@ func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) e
 	}
 	c.Value.RestartGeneration = s.Desired.Value.RestartGeneration
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, rs.op.service, s.Desired))
-	r.SetText("recorded restart %d as complete", c.Value.RestartGeneration)
+	r.SetText("restart complete")
 	return nil
 }
 
@@ -198,7 +198,7 @@ func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) e
 const infiniteMinReady = 100 * 365 * 24 * time.Hour
 
 // outdatedProcesses returns the slot's processes that predate rev's latest requested restart.
-func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []fleet.Instance {
+func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.ClusterState) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
 		return i.RestartGeneration >= rev.RestartGeneration || i.Host != slot.Host
 	})

@@ -38,7 +38,7 @@ type recovery struct {
 // withholdRestoredRoutes stops publishing routes that came from a backup, because they may lead to
 // revisions that no longer run. Call it when a restore is detected. See docs/adr/0033.
 func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
-	w := r.cluster.world()
+	w := r.cluster.clusterState()
 	progress := r.restoreProgress(w)
 	for batch := range slices.Chunk(services, maxBatchSize) {
 		err := saga.ErrStale
@@ -54,7 +54,7 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 }
 
 // withholdBatch suspends publication of restored routes whose revisions are not ready yet.
-func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.World, p service.RestoreProgress) error {
+func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.ClusterState, p service.RestoreProgress) error {
 	var writes []any
 	for _, s := range batch {
 		s = r.cache.snapshot(s.Service)
@@ -81,7 +81,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		r.alerts.replace()
 		return
 	}
-	w := r.cluster.world()
+	w := r.cluster.clusterState()
 	progress := r.restoreProgress(w)
 	r.recordHosts(ctx, progress.Unreported)
 	var pending []string
@@ -109,7 +109,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		d["services"], d["service"] = fmt.Sprint(len(pending)), pending[0]
 		r.alerts.replace(newAlert(ReasonRestorePending, d,
 			"Waiting for the restored revisions of "+plural(len(pending), "service")+". Clients use cached "+
-				"routes and views meanwhile. Run `fairlead explain $service`."+blocked))
+				"routes and endpoints meanwhile. Run `fairlead explain $service`."+blocked))
 	}
 }
 
@@ -135,7 +135,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 }
 
 // restoreProgress summarizes which hosts and instances are back after a restore from backup.
-func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
+func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgress {
 	elapsed := time.Since(r.cluster.termStart)
 	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Expired[host] && !w.IsRetired(host) }
 	return service.RestoreProgress{
@@ -208,7 +208,7 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {
 		return
 	}
-	w, e := r.cluster.world(), r.leadership.Epoch()
+	w, e := r.cluster.clusterState(), r.leadership.Epoch()
 	if slices.ContainsFunc(w.Gateways, func(g service.KnownGateway) bool {
 		return !g.Reachable() || g.State.Serving.Epoch != e.Number || g.HasUnknownTable(w)
 	}) {

@@ -112,8 +112,8 @@ func (f *routeFeed) markUnverified() {
 // anyRoutesUnverified reports whether any service's stored routes disagree with its catalog and have
 // yet to be reconciled.
 func (f *routeFeed) anyRoutesUnverified() bool {
-	w := f.cluster.world()
-	return slices.ContainsFunc(f.cache.serviceSnapshots(), func(s *service.Snapshot) bool { return s.RoutesUnverified(w) })
+	w := f.cluster.clusterState()
+	return slices.ContainsFunc(f.cache.serviceSnapshots(), func(s *service.Snapshot) bool { return s.RoutesMayBeCorrupt(w) })
 }
 
 // retryDeferredSend tries again to send the route table to gateways, if it was held back because the

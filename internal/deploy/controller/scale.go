@@ -39,7 +39,7 @@ func (sc *scaleSaga) definition() saga.Definition {
 
 // place chooses which instances to add, move and remove, and picks hosts for the new ones.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
-	s, w := sc.op.snapshot(), sc.op.world()
+	s, w := sc.op.snapshot(), sc.op.clusterState()
 	n := s.EffectiveDesired().Instances
 	added, left := 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
@@ -101,7 +101,7 @@ func (sc *scaleSaga) reportPlacementError(ctx context.Context, r *saga.Run, caus
 // verifyPlacement reports whether every serving revision has the desired number of instances placed
 // on hosts, none of which is lost.
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
-	s, w := sc.op.snapshot(), sc.op.world()
+	s, w := sc.op.snapshot(), sc.op.clusterState()
 	for _, rev := range s.ActiveRevisions() {
 		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.EffectiveDesired().Instances {
 			return false, nil
@@ -112,7 +112,7 @@ func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 
 // slotsToAwait returns the slots whose instances must be ready before scaling finishes. It skips
 // hosts that are draining or cut off from the control plane.
-func slotsToAwait(rev service.Revision, w *service.World) []service.Slot {
+func slotsToAwait(rev service.Revision, w *service.ClusterState) []service.Slot {
 	cutOff := rev.SlotsOnPartitionedHosts(w)
 	return slices.DeleteFunc(slices.Clone(rev.SlotsStayingInPlace(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
 }
@@ -122,7 +122,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		if err := sc.op.awaitFirstReports(ctx, r, rev.Value.Slots); err != nil {
 			return err
 		}
-		w := sc.op.world()
+		w := sc.op.clusterState()
 		if err := sc.starter.assign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 
 // verifyReady reports whether the instances that remain after scaling are still ready.
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
-	w := sc.op.world()
+	w := sc.op.clusterState()
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
 		slots := slotsToAwait(rev.Value, w)
 		if n, _ := sc.readiness.newHealthTracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
@@ -151,7 +151,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	if err := sc.publisher.stopQueueing(ctx, r); err != nil {
 		return err
 	}
-	s, w := sc.op.snapshot(), sc.op.world()
+	s, w := sc.op.snapshot(), sc.op.clusterState()
 	n := s.EffectiveDesired().Instances
 	for _, rev := range s.ActiveRevisions() {
 		shed := rev.Value.EvictDraining(n, w)
@@ -162,7 +162,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	}
 	c := s.Catalog
 	c.Value.Instances = n
-	r.SetText("saved the instance count of generation %d", r.Record.Generation)
+	r.SetText("saved the instance count")
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	return nil
 }

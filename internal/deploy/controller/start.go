@@ -43,7 +43,7 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 			return err
 		}
 		retry.Sleep(ctx, hostRetryDelay)
-		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.world().Hosts[host].Reachable(), 0, nil })
+		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.clusterState().Hosts[host].Reachable(), 0, nil })
 		if errors.Is(waitErr, errWaitTimeout) {
 			return err
 		}
@@ -128,7 +128,7 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 }
 
 // excludeFullHosts modifies w so that hosts that are out of disk space get no new instances.
-func (st *starter) excludeFullHosts(w *service.World) *service.World {
+func (st *starter) excludeFullHosts(w *service.ClusterState) *service.ClusterState {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for name, reason := range st.fullHosts {
@@ -201,12 +201,12 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if !rev.Exists() {
 		return fmt.Errorf("revision %s does not exist", name)
 	}
-	placed, err := evictDisconnected(rev.Value, pr.op.world()).ShrinkEjectedFirst(n, pr.op.world()).Grow(n, pr.op.world())
+	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).ShrinkEjectedFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
 	if err != nil {
 		return err
 	}
 	// New slots start at once, whereas crashing ones would wait for their restart delay.
-	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.world()))
+	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.clusterState()))
 	if err := pr.starter.prepare(ctx, r, placed); err != nil {
 		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
 			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded

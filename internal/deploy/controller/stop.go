@@ -40,12 +40,13 @@ const (
 )
 
 // withdrawAndStop takes the instances marked for removal (rev.Leaving) out of discovery, stops them,
-// and returns rev without the stopped ones. If r is nil, newer requests cannot interrupt it.
+// and returns rev without the stopped ones. It returns early if the calling saga, r, is aborted or
+// superseded. r may be nil.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
-	world := st.op.world()
+	cs := st.op.clusterState()
 	var all []fleet.Instance
 	for _, s := range rev.Leaving {
-		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
+		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
 	}
 	if err := st.withdraw(ctx, r, all, reason); err != nil {
 		return rev, err
@@ -121,12 +122,12 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	world := st.op.world()
+	cs := st.op.clusterState()
 	var mu sync.Mutex
 	var stopped []string
 	err := forEachParallel(rev.Leaving, func(s service.Slot) error {
-		connected := world.Hosts[s.Host].Connected
-		if !connected && !world.IsRetired(s.Host) {
+		connected := cs.Hosts[s.Host].Connected
+		if !connected && !cs.IsRetired(s.Host) {
 			return nil
 		}
 		if connected {
@@ -160,7 +161,7 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 	if err := st.op.awaitReportsAfterElection(ctx, nil, rev.Value.Slots); err != nil {
 		return err
 	}
-	if blocker, reached := s.Reachability(st.op.world()).MayRouteToRevision(revision); reached {
+	if blocker, reached := s.Reachability(st.op.clusterState()).MayRouteToRevision(revision); reached {
 		st.op.log.Info("not stopping a revision that may still receive requests", "revision", revision, "reason", blocker)
 		return nil
 	}
@@ -185,7 +186,7 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 	blocker := ""
 	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		var reached bool
-		blocker, reached = st.op.snapshot().Reachability(st.op.world()).MayRouteToRevision(revision)
+		blocker, reached = st.op.snapshot().Reachability(st.op.clusterState()).MayRouteToRevision(revision)
 		return !reached, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -227,7 +228,7 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, 
 // forgetStopsOnLostHosts gives up on stopping instances whose hosts have been gone for hostLeaseTTL,
 // and returns rev without them. If such a host returns, its processes are stopped as unassigned.
 func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision {
-	hosts := st.op.world().Hosts
+	hosts := st.op.clusterState().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, known := hosts[s.Host]
 		if !known {
@@ -240,7 +241,7 @@ func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision
 
 // stopStrays stops processes that are not assigned to any slot, after removing them from the view.
 func (st *stopper) stopStrays(ctx context.Context) error {
-	strays := st.op.snapshot().StraysToStop(st.op.world())
+	strays := st.op.snapshot().StraysToStop(st.op.clusterState())
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
@@ -267,7 +268,7 @@ func (st *stopper) otherRevisions(keepRevision string) []string {
 			out = append(out, r.Value.Name)
 		}
 	}
-	for _, p := range s.OtherProcesses(keepRevision, st.op.world()) {
+	for _, p := range s.OtherProcesses(keepRevision, st.op.clusterState()) {
 		if !slices.Contains(out, p.RevisionLabel) {
 			out = append(out, p.RevisionLabel)
 		}
@@ -278,7 +279,7 @@ func (st *stopper) otherRevisions(keepRevision string) []string {
 // checkStoppable returns an error if an instance that must stop is on an unreachable host. All of the
 // service's instances must stop, except the current ones of keepRevision.
 func (st *stopper) checkStoppable(keepRevision string) error {
-	w := st.op.world()
+	w := st.op.clusterState()
 	var slots []service.Slot
 	for _, rev := range st.op.snapshot().Revisions {
 		slots = append(slots, rev.Value.Leaving...)
@@ -312,7 +313,7 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	if err := st.op.awaitReportsAfterElection(ctx, r, hosts); err != nil || !st.op.snapshot().Routes.Value.Withheld {
 		return err
 	}
-	if missing := st.op.cluster.unreportedHosts(st.op.world()); len(missing) > 0 {
+	if missing := st.op.cluster.unreportedHosts(st.op.clusterState()); len(missing) > 0 {
 		return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(missing[0]))
 	}
 	return nil
@@ -349,7 +350,7 @@ func (st *stopper) awaitPredecessorExit(ctx context.Context, r *saga.Run, rev se
 	var left []fleet.Instance
 	var lastStop time.Time
 	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
-		w := st.op.world()
+		w := st.op.clusterState()
 		if left = rev.Predecessors(w); len(left) == 0 {
 			return true, 0, nil
 		}

@@ -36,6 +36,7 @@ type storeCache struct {
 	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
 }
 
+// newStoreCache returns an empty cache. digestKey is the HMAC key for hashing revision settings.
 func newStoreCache(digestKey string) *storeCache {
 	return &storeCache{
 		digestKey:    digestKey,

@@ -67,7 +67,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 		t.Errorf("routes after a second corruption = %s, want the last readable ones", got)
 	}
 	s := u.snapshot("hello")
-	if problem, reached := s.Reachability(&service.World{}).MayRouteToRevision("hello-00001"); !reached {
+	if problem, reached := s.Reachability(&service.ClusterState{}).MayRouteToRevision("hello-00001"); !reached {
 		t.Errorf("the routed revision is considered unreachable: %s", problem)
 	}
 	if got := s.CorruptRoutesMessage(); !strings.Contains(got, "routes of hello (version 5) cannot be read") || !strings.Contains(got, "100% to hello-00001") {
@@ -83,7 +83,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	}
 	next := &testCache{t: t, storeCache: newStoreCache(""), at: u.at}
 	next.load(all, u.at)
-	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").RoutesUnverified(&service.World{}) {
+	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").RoutesMayBeCorrupt(&service.ClusterState{}) {
 		t.Errorf("routes on a new leader = %s, want unknown and unverified", got)
 	}
 	if got := next.snapshot("hello").CorruptRoutesMessage(); !strings.Contains(got, "cached routes") {

@@ -107,7 +107,7 @@ func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	r.SetText("%s deleted", plural(n, "record"))
+	r.SetText("deleted the service's revisions and history (%s)", plural(n, "record"))
 	return nil
 }
 

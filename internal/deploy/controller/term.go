@@ -72,7 +72,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 // run runs the reconciler and the host and gateway monitors until ctx is done.
 func (t *leaderTerm) run(ctx context.Context) {
 	t.metrics.setLeader(true)
-	t.running.Go(func() { t.members.watchMembers(ctx) })
+	t.running.Go(func() { t.members.runPeriodicChecks(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })

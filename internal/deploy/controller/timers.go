@@ -15,12 +15,12 @@ import (
 type timers struct {
 	mu           sync.Mutex
 	retries      map[string]retryTimer     // saga backoffs, by saga ID
-	unusedSince  map[string]time.Time      // by revision name, or see strayKeyPrefix
-	exitEvents   map[string]exitCount      // limits exit events, by service.SlotKey
+	unusedSince  map[string]time.Time      // when each revision or unassigned process became unused
+	exitEvents   map[string]exitCount      // process exits already in the event history, by slot key
 	hostContacts map[string]gatewayContact // when a gateway last saw each host
 }
 
-// gatewayContact is the last report from a gateway that a host is connected to it.
+// gatewayContact records which gateway last saw a host, and when.
 type gatewayContact struct {
 	gateway string
 	at      time.Time
@@ -34,11 +34,11 @@ type exitCount struct {
 
 // retryTimer tracks when a saga that failed may run again.
 type retryTimer struct {
-	attempt    int32
-	undoing    bool      // the saga is undoing its steps
-	generation int32     // generation of the desired state at the last undo attempt
-	retryAt    time.Time // copy of saga.Record.RetryAt; a change restarts the timer
-	until      time.Time // when the backoff expires
+	attempt       int32
+	undoing       bool      // the saga is undoing its steps
+	generation    int32     // generation of the desired state at the last undo attempt
+	storedRetryAt time.Time // from the saga's record; used only to detect a new failure
+	backoffEnd    time.Time // when the saga may run again, by this leader's clock
 }
 
 func newTimers() timers {
@@ -51,25 +51,25 @@ func (t *timers) retryDue(r saga.Record, generation int32) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w, ok := t.retries[r.ID]
-	if !ok || w.attempt != r.Attempt || !w.retryAt.Equal(r.RetryAt) {
+	if !ok || w.attempt != r.Attempt || !w.storedRetryAt.Equal(r.RetryAt) {
 		if !w.undoing {
 			w.generation = generation
 		}
-		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, retryAt: r.RetryAt, until: time.Now().Add(r.Backoff)}
+		w = retryTimer{attempt: r.Attempt, undoing: r.State == saga.Compensating, generation: w.generation, storedRetryAt: r.RetryAt, backoffEnd: time.Now().Add(r.Backoff)}
 	}
 	// A failed undo blocks new requests, so each new generation triggers one immediate retry.
 	if w.undoing && generation > w.generation {
-		w.generation, w.until = generation, time.Now()
+		w.generation, w.backoffEnd = generation, time.Now()
 	}
 	t.retries[r.ID] = w
-	return !time.Now().Before(w.until)
+	return !time.Now().Before(w.backoffEnd)
 }
 
 // retryTime returns when the saga will be retried, or zero if no retry is scheduled.
 func (t *timers) retryTime(sagaID string) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.retries[sagaID].until
+	return t.retries[sagaID].backoffEnd
 }
 
 // retryUndosNow makes every saga whose undo failed due for an immediate retry.
@@ -78,7 +78,7 @@ func (t *timers) retryUndosNow() {
 	defer t.mu.Unlock()
 	for id, w := range t.retries {
 		if w.undoing {
-			w.until = time.Now()
+			w.backoffEnd = time.Now()
 			t.retries[id] = w
 		}
 	}
@@ -96,11 +96,11 @@ func (t *timers) unusedFor(revision string) time.Duration {
 	return time.Since(since)
 }
 
-// These prefixes let two more kinds of timer share the timers.unusedSince map. Their trailing space
-// prevents collisions with revision names.
+// Key prefixes in timers.unusedSince, whose other keys are plain revision names. The trailing space
+// prevents collisions with those names.
 const (
-	strayKeyPrefix = "stray " // + slot key: times a process that runs without an assignment
-	warmKeyPrefix  = "warm "  // + revision name: times a revision kept running for a fast rollback
+	strayKeyPrefix = "stray " // precedes the slot key of a process that has no assignment
+	warmKeyPrefix  = "warm "  // precedes the name of a revision kept running for a fast rollback
 )
 
 // strayFor returns how long a host has been running an instance that is not assigned to it.
@@ -114,13 +114,14 @@ func (t *timers) warmFor(revision string) time.Duration {
 }
 
 // unrecordedExits returns how many of a slot's process exits should now be added to the event
-// history. It returns zero within service.ExitEventInterval of the last such event.
+// history. It returns zero within service.ExitEventInterval of the last such event. If justElected is
+// set, the exits of a newly seen slot count as already recorded by the previous leader.
 func (t *timers) unrecordedExits(slotKey string, totalExits int, justElected bool) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e, known := t.exitEvents[slotKey]
 	switch {
-	case !known && justElected: // assume that the previous leader recorded the existing exits
+	case !known && justElected:
 		t.exitEvents[slotKey] = exitCount{recorded: totalExits}
 		return 0
 	case totalExits < e.recorded: // the count was reset, e.g. by a restart command

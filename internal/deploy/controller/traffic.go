@@ -49,7 +49,7 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	if started == 0 {
-		r.SetText("all target revisions are running")
+		r.SetText("the revisions that will receive traffic are already running")
 		return nil
 	}
 	r.SetText("%s restarted", plural(started, "revision"))

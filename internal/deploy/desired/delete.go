@@ -39,7 +39,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		if _, _, err := w.State.Desired(ctx, r.Service); err != nil {
 			return err
 		}
-		s, world, err := w.State.Snapshot(ctx, r.Service)
+		s, cs, err := w.State.Snapshot(ctx, r.Service)
 		if err != nil {
 			return err
 		}
@@ -47,7 +47,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		if !rev.Exists() {
 			return errcode.New(errcode.NotFound, "to list revisions: fairlead rollout history "+r.Service, "service %[2]s has no revision %[1]q", revision, r.Service)
 		}
-		if reason, hint := retentionReason(s, world, rev.Value); reason != "" {
+		if reason, hint := retentionReason(s, cs, rev.Value); reason != "" {
 			return errcode.New(errcode.Conflict, hint, "cannot delete revision %s: %s", rev.Value.Name, reason)
 		}
 		var tx records.Tx
@@ -63,7 +63,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 }
 
 // retentionReason returns why a revision cannot be deleted, with a hint, or "" if it can be.
-func retentionReason(s *service.Snapshot, w *service.World, r service.Revision) (reason, hint string) {
+func retentionReason(s *service.Snapshot, w *service.ClusterState, r service.Revision) (reason, hint string) {
 	traffic := fmt.Sprintf("move its traffic first: fairlead traffic %s REVISION=PERCENT", s.Service)
 	for _, p := range s.Catalog.Value.Traffic {
 		if p.Revision == r.Name && p.Percent > 0 {

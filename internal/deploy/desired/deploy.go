@@ -42,6 +42,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	return result, err
 }
 
+// tryDeploy makes one attempt to commit the changes in d to r.Service. A concurrent write fails it.
 func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result, error) {
 	c, err := w.startChange(ctx, r.Service, r.ExpectedGeneration)
 	if err != nil {
@@ -69,7 +70,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
-		return Result{Generation: c.oldState.Generation, Unchanged: true, Message: unchangedMessage(*c.oldState, catalog)}, nil
+		return Result{Generation: c.oldState.Generation, Unchanged: true, Message: noOpDeployMessage(*c.oldState, catalog)}, nil
 	}
 	if err := w.commit(ctx, &c); err != nil {
 		return Result{}, err
@@ -121,7 +122,7 @@ func targetsLatest(t service.Target) bool {
 	return t.Revision == "" || t.Revision == service.LatestRevision
 }
 
-func unchangedMessage(d service.Desired, catalog service.Catalog) string {
+func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 	text := fmt.Sprintf("%s is already up to date; nothing was changed (use --force to create a new revision)", catalog.Latest)
 	if d.Template.Dir != "" {
 		text += fmt.Sprintf("; changes to files in %s are not detected and need --force", d.Template.Dir)

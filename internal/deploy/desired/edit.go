@@ -75,7 +75,7 @@ type RollbackOptions struct {
 
 // Rollback pins all traffic to an earlier revision and restores its configuration.
 func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (generation int32, choice service.RollbackChoice, err error) {
-	world, err := w.State.World(ctx)
+	cs, err := w.State.ClusterState(ctx)
 	if err != nil {
 		return 0, choice, err
 	}
@@ -89,7 +89,7 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 				r.Service, choice.Revision, o.ExpectedRevision)
 		}
 		for _, rev := range s.revisions {
-			if rev.Name == choice.Revision && len(rev.CrashingSlots(world)) > 0 {
+			if rev.Name == choice.Revision && len(rev.CrashingSlots(cs)) > 0 {
 				choice.Warm = false
 			}
 		}

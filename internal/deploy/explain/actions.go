@@ -26,7 +26,7 @@ func (e *explainer) actions() (out alert.List) {
 	case d.Paused:
 		out.Add("Paused", "The rollout is paused. Run `fairlead rollout resume {service}` or `fairlead abort {service}`.", name)
 	case busy && r.State == saga.Compensating && r.Effects["undo"] != "":
-		out.Add("RollbackBlocked", "Cannot roll back: {error}. Routable instances keep running. Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
+		out.Add("RollbackBlocked", "Cannot roll back: {error}. Instances that may receive requests keep running. Next retry: {retry_at}.", r.Effects["undo"], r.RetryAt)
 	case busy && r.State == saga.Waiting:
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}

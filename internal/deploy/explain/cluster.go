@@ -18,10 +18,10 @@ func (e *explainer) warnIfNotLeader() (out alert.List) {
 	return out
 }
 
-func (e *explainer) gatewaysSection() (out alert.List) {
+func (e *explainer) describeGateways() (out alert.List) {
 	out = e.warnIfNotLeader()
 	for _, g := range e.cluster.Gateways {
-		out = append(out, e.gatewayLines(g)...)
+		out = append(out, e.describeGateway(g)...)
 	}
 	if len(e.cluster.Gateways) == 0 {
 		out.Add("NoGateways", "No gateways are registered.")
@@ -33,29 +33,33 @@ func (e *explainer) gatewaysSection() (out alert.List) {
 	return out
 }
 
-// gatewayLines returns report lines on the routes that g serves and any problems that it has.
-func (e *explainer) gatewayLines(g service.KnownGateway) (out alert.List) {
+// describeGateway returns report lines on the routes that g serves and any problems that it has.
+func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 	active, saved := g.TableVersions()
 	if g.State == nil {
-		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (route version {table}).", g.Name, e.formatRoutesAt(active), active.Counter)
+		out.Add("GatewayLastRoutes", "Gateway {gateway} last reported {routes} (route version {table}).", g.Name, e.formatRoutesAt(active), active.Counter)
 	} else {
 		routes := e.formatRoutesAt(active)
 		if g.HasOrphanedRoute(e.stored.Service) && !e.stored.Routes.Exists() {
 			routes = "a route for this service that the control plane has no record of"
 		}
-		out.Add("GatewayRoutes", "{gateway} serves {routes} (route version {table}).", g.Name, routes, active.Counter)
+		verb := "serves"
+		if !g.Reachable() {
+			verb = "last reported"
+		}
+		out.Add("GatewayRoutes", "Gateway {gateway} "+verb+" {routes} (route version {table}).", g.Name, routes, active.Counter)
 		if cause := g.State.Rejected[e.stored.Service]; cause != "" {
-			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, cause)
+			out.Add("GatewayRejectedRoute", "Gateway {gateway} rejected the published route: {error}.", g.Name, cause)
 		}
 		if g.State.Drifts > 0 {
-			out.Add("GatewayResynced", "{gateway} reloaded its routes because they differed from the published ones (occurrences: {count}).", g.Name, g.State.Drifts)
+			out.Add("GatewayResynced", "Gateway {gateway} reloaded its routes because they differed from the published ones (occurrences: {count}).", g.Name, g.State.Drifts)
 		}
 		if g.State.PersistError != "" {
-			out.Add("GatewayPersistFailed", "{gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
+			out.Add("GatewayPersistFailed", "Gateway {gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
 		}
 	}
 	if saved != active {
-		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (route version {table}).", g.Name, e.formatRoutesAt(saved), saved.Counter)
+		out.Add("GatewaySavedRoutes", "Gateway {gateway} last saved these routes to disk: {routes} (route version {table}).", g.Name, e.formatRoutesAt(saved), saved.Counter)
 	}
 	if g.Stale() {
 		out = append(out, unreachableGatewayAlert(g))
@@ -64,7 +68,7 @@ func (e *explainer) gatewayLines(g service.KnownGateway) (out alert.List) {
 }
 
 func unreachableGatewayAlert(g service.KnownGateway) alert.Alert {
-	return withLastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.SinceLastSeen)
+	return withLastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable. Rollouts need at least one connected gateway.", g.Name), g.SinceLastSeen)
 }
 
 // withLastSeen appends "Last seen <age> ago" to line. An age of math.MaxInt64 (never) adds nothing.
@@ -92,7 +96,8 @@ func (e *explainer) formatRoutesAt(v view.Version) string {
 	return "no routes for this service"
 }
 
-func (e *explainer) processesSection() (out alert.List) {
+// describeProcesses returns report lines on the state of each of the service's processes.
+func (e *explainer) describeProcesses() (out alert.List) {
 	out = e.warnIfNotLeader()
 	for _, doc := range e.stored.Revisions {
 		r := doc.Value
@@ -100,12 +105,12 @@ func (e *explainer) processesSection() (out alert.List) {
 			if i == 0 {
 				out = append(out, e.liveCountLine("RevisionInstances", r))
 			}
-			out = append(out, e.slotLines(r, slot, i >= len(r.Slots))...)
+			out = append(out, e.describeSlot(r, slot, i >= len(r.Slots))...)
 		}
 	}
 	for _, i := range e.cluster.ByService[e.stored.Service] {
-		if i.State != fleet.InstanceExited && !e.stored.Revision(i.Revision).Value.HasSlot(i) {
-			out.Add("StrayProcess", "{slot} on {host} is {state} but belongs to no revision.", i.Slot, i.Host, e.cluster.ProcessState(i))
+		if i.State != fleet.InstanceExited && !e.stored.Revision(i.Revision).Value.HasSlotFor(i) {
+			out.Add("StrayProcess", "{slot} on {host}: {state}; no longer needed, so it will be stopped.", i.Slot, i.Host, e.cluster.ProcessState(i))
 		}
 	}
 	return out
@@ -116,9 +121,9 @@ func (e *explainer) liveCountLine(reason alert.Reason, r service.Revision) alert
 	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLiveSlots(r), len(r.Slots))
 }
 
-// slotLines returns a report line for each process in the slot, or one line if there is no process.
+// describeSlot returns a report line for each process in the slot, or one line if there is no process.
 // leaving means that the slot is being removed.
-func (e *explainer) slotLines(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
+func (e *explainer) describeSlot(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
 	line := func(host string, state any) alert.Alert {
 		return alert.New("Process", "{slot} on {host}", slot.ID, host).AppendIf(leaving, " ({slot_state})", "leaving").Append(": {state}", state)
 	}

@@ -11,24 +11,25 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// nextStepLine returns the report line that describes what the control plane will do next.
-func (e *explainer) nextStepLine() alert.Alert {
+// nextStepLines describes what the control plane will do next, if anything.
+func (e *explainer) nextStepLines() (out alert.List) {
 	r, busy := e.currentSaga()
 	switch {
+	case busy && r.State == saga.Running && r.PauseReason == "" && e.nextWork.Kind == r.Kind: // shown under "rollout"
 	case e.nextWork.Kind != service.WorkNone && e.nextWork.Kind != service.WorkNeedsOperator:
-		return alert.New("NextOperation", "Next: {kind}, because {cause}.", e.nextWork.Kind, e.nextWork.Reason)
+		out.Add("NextOperation", "Next: {kind}, because {cause}.", e.nextWork.Kind, e.nextWork.Reason)
 	case busy && r.State == saga.Waiting:
-		return alert.New("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
+		out.Add("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
 	case busy && r.PauseReason != "":
-		return alert.New("AwaitingResume", "Next: wait for the rollout to be resumed.")
+		out.Add("AwaitingResume", "Next: wait for the rollout to be resumed.")
 	case e.stored.Routes.Value.Withheld:
-		return alert.New("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
+		out.Add("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
 	case len(e.ServiceAlerts) > 0:
-		return alert.New("AwaitingOperator", "Next: wait for an operator; see the actions.")
+		out.Add("AwaitingOperator", "Next: resolve the alerts listed under \"actions\" below.")
 	case len(e.differences()) == 0:
-		return alert.New("Idle", "No differences found.")
+		out.Add("Idle", "The running state matches the desired state.")
 	}
-	return alert.New("Idle", "Next: no further rollout is planned.")
+	return out
 }
 
 // differences lists mismatches between the service's desired, published and running state.
@@ -46,22 +47,21 @@ func (e *explainer) differences() (out alert.List) {
 	}
 	if e.IsLeader {
 		for _, r := range e.stored.Revisions {
-			out = append(out, e.instanceDifferences(r.Value)...)
+			out = append(out, e.explainInstanceProblems(r.Value)...)
 		}
-		out = append(out, e.unreachableHostAlerts()...)
 	}
-	return append(out, e.DeniedClients...)
+	return slices.Concat(out, e.unreachableHostAlerts(), e.DeniedClients)
 }
 
 func (e *explainer) unreachableHostAlerts() (out alert.List) {
 	count := map[string]int{}
 	for _, i := range e.cluster.ByService[e.stored.Service] {
-		if h := e.cluster.Hosts[i.Host]; !h.Reachable() && !e.cluster.Revoked[i.Host] && i.State != fleet.InstanceExited {
+		if h := e.cluster.Hosts[i.Host]; e.IsLeader && !h.Reachable() && !e.cluster.Revoked[i.Host] && i.State != fleet.InstanceExited {
 			count[i.Host]++
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(count)) {
-		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of its instances ({instances}) may be outdated.", host, count[host])
+		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of {instances} instance(s) on it is unknown.", host, count[host])
 		out = append(out, withLastSeen(a, e.cluster.Hosts[host].SinceLastSeen))
 	}
 	return out
@@ -84,7 +84,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	case busy && r.State == saga.Compensating:
 		differ("RoutesRollingBack", "They will be reverted before the new instances stop.")
 	case busy && r.State != saga.Waiting:
-		differ("RoutesChanging", "The running operation will record or revert them.")
+		differ("RoutesChanging", "A rollout is in progress; they are reverted if it fails.")
 	case e.nextWork.Kind == service.WorkRepairRoutes:
 		differ("RoutesRepairPending", "That rollout's routes will be republished.")
 	case len(e.ServiceAlerts) == 0:
@@ -114,8 +114,8 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 	return out
 }
 
-// instanceDifferences explains why instances of the revision are not live or are being moved.
-func (e *explainer) instanceDifferences(r service.Revision) (out alert.List) {
+// explainInstanceProblems explains why instances of the revision are not live or are being moved.
+func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List) {
 	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.cluster.DrainReason(s.Host) != "" && !e.cluster.Hosts[s.Host].Left })
 	revoked := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.cluster.Revoked[s.Host] && !e.cluster.IsRetired(s.Host) })
 	hostLost := func(s service.Slot) bool { return e.cluster.HostUnreachable(s.Host) || e.cluster.IsRetired(s.Host) }
@@ -139,7 +139,7 @@ func (e *explainer) instanceDifferences(r service.Revision) (out alert.List) {
 	case revoked >= 0:
 		short("HostRevoked", service.RevokedHostAdvice("{host}"), r.Slots[revoked].Host)
 	case slices.ContainsFunc(r.Slots, hostLost):
-		short("AwaitingHost", "Waiting for a host to return or take over.")
+		short("AwaitingHost", "Waiting for their host to reconnect, or for replacements on another host.")
 	default:
 		short("InstancesRestarting", "The others are being restarted.")
 	}

@@ -15,13 +15,13 @@ import (
 // Input is the stored and live state of a service, from which Explain builds its report.
 type Input struct {
 	Snapshot      *service.Snapshot
-	Cluster       *service.World // state of hosts and gateways; Explain fills in its timer callbacks
+	Cluster       *service.ClusterState // live state of hosts, instances and gateways
 	Health        service.Health
 	IsLeader      bool                  // whether hosts and gateways report to this replica
 	PendingStops  []service.PendingStop // instance stops that are waiting for clients
 	ServiceAlerts alert.List            // most severe first
 	DeniedClients alert.List            // clients that were refused access to the service
-	Findings      alert.List            // health findings and cluster alerts
+	OtherAlerts   alert.List            // alerts about instance health and the whole cluster
 	Now           time.Time
 }
 
@@ -42,15 +42,15 @@ type Section struct {
 func Explain(input Input) Report {
 	e := newExplainer(input)
 	return Report{e.stored.Service, e.summary(), slices.DeleteFunc([]Section{
-		{"desired", e.desiredStateLines()},
-		{"rollout", e.sagaLines()},
-		{"applied", e.catalogLines()},
-		{"routes", append(e.publishedRouteLines(), e.requestQueueLines()...)},
-		{"gateways", e.gatewaysSection()},
-		{"processes", e.processesSection()},
-		{"differences", append(e.differences(), e.nextStepLine())},
-		{"revisions", e.revisionLines()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.Findings)},
+		{"desired", e.describeDesiredState()},
+		{"rollout", e.describeSagas()},
+		{"applied", e.describeCatalog()},
+		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
+		{"gateways", e.describeGateways()},
+		{"processes", e.describeProcesses()},
+		{"differences", append(e.differences(), e.nextStepLines()...)},
+		{"revisions", e.describeRevisions()},
+		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.OtherAlerts)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
@@ -58,7 +58,7 @@ func Explain(input Input) Report {
 type explainer struct {
 	Input
 	stored          *service.Snapshot
-	cluster         *service.World
+	cluster         *service.ClusterState
 	nextWork        service.Work              // the controller's next action
 	reach           service.Reachability      // revisions that may still receive requests
 	openSagas       []saga.Record             // unfinished sagas
@@ -123,15 +123,15 @@ func (e *explainer) summary() alert.Alert {
 	case e.stored.Routes.Value.Withheld:
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
 	case e.stored.Routes.Value.Queueing():
-		return e.requestQueueLines()[0].Append(" {cause}", e.queueCauses()[0].Message)
+		return e.describeRequestQueues()[0].Append(" {cause}", e.queueCauses()[0].Message)
 	case busy:
-		a = sagaStateLine(r)
+		a = describeSagaState(r)
 	case blocked:
-		a = sagaStateLine(failed)
+		a = describeSagaState(failed)
 	case behind >= 0:
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
-		a = alert.New("OutOfSync", "Out of sync; see the differences.")
+		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
 	}
 	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
 }

@@ -42,7 +42,7 @@ func deployingFacts() Input {
 		},
 		DesiredDigest: "digest of two",
 	}
-	w := &service.World{
+	w := &service.ClusterState{
 		Hosts:       map[string]fleet.HostState{"h1": {Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
 		Instances:   map[string][]fleet.Instance{},
 		ByService:   map[string][]fleet.Instance{},
@@ -224,7 +224,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 	f.Cluster.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.Cluster.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.setDeploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
-		"published": "100% to shop-00002 with requests queued", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
+		"published": "100% to shop-00002 with requests queued until it is ready", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
 	}}, "instances", "running")
 	checkGolden(t, "exclusive-handover", Explain(f))
 

@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// requestQueueLines reports how many of the service's requests gateways have queued, and why.
-func (e *explainer) requestQueueLines() (out alert.List) {
+// describeRequestQueues reports how many of the service's requests gateways have queued, and why.
+func (e *explainer) describeRequestQueues() (out alert.List) {
 	if !e.stored.Routes.Value.Queueing() {
 		return nil
 	}

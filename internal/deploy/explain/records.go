@@ -11,7 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-func (e *explainer) desiredStateLines() (out alert.List) {
+// describeDesiredState returns report lines on the requested settings and who requested them.
+func (e *explainer) describeDesiredState() (out alert.List) {
 	if !e.stored.Desired.Exists() {
 		return e.corruptRecordAlerts(service.KindDesired)
 	}
@@ -23,9 +24,9 @@ func (e *explainer) desiredStateLines() (out alert.List) {
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
-	out.Add("DesiredTraffic", "Percent of traffic by revision: {traffic}.", formatTrafficSplit(d.Traffic))
+	out.Add("DesiredTraffic", "Requested traffic split, in percent: {traffic}.", formatTrafficSplit(d.Traffic))
 	if now := e.stored.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
-		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
+		out.Add("PreviousSettings", "The previous settings apply until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
 			now.Instances, formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
 	if d.AbortedGeneration > 0 {
@@ -70,14 +71,14 @@ func (e *explainer) formatAppliedTraffic() string {
 	return formatTrafficSplit(targets)
 }
 
-// sagaLines returns the report's "rollout" section: unfinished sagas, a failed release and pending
+// describeSagas returns the report's "rollout" section: unfinished sagas, a failed release and pending
 // instance stops. If no saga is unfinished or failed, it shows the one that ended last.
-func (e *explainer) sagaLines() (out alert.List) {
+func (e *explainer) describeSagas() (out alert.List) {
 	if r, failed := e.stored.FailedRelease(); failed {
-		out = sagaStepLines(r)
+		out = e.sagaStepLines(r)
 	}
 	for _, r := range e.openSagas {
-		out = append(out, sagaStepLines(r)...)
+		out = append(out, e.sagaStepLines(r)...)
 	}
 	out = append(out, e.corruptRecordAlerts(service.KindSaga)...)
 	var last saga.Record
@@ -87,32 +88,44 @@ func (e *explainer) sagaLines() (out alert.List) {
 		}
 	}
 	if len(out) == 0 && last.ID != "" {
-		out = append(out, sagaStateLine(last).AppendIf(last.Error != "", " Error: {error}.", last.Error))
+		out = append(out, describeSagaState(last).AppendIf(last.Error != "", " Error: {error}.", last.Error))
 	}
 	for _, s := range e.PendingStops {
-		out.Add("StopPending", "Stopping {instances} ({cause}) waits for {clients}, until {until} at the latest.",
+		out.Add("StopPending", "Before stopping {instances} ({cause}), the control plane waits for {clients}, until {until} at the latest.",
 			s.Instances, s.Reason, s.Callers.Text(), s.Until)
 	}
 	return out
 }
 
-func sagaStepLines(r saga.Record) (out alert.List) {
-	out = append(out, sagaStateLine(r).AppendIf(r.Error != "", " Error: {error}.", r.Error))
+func (e *explainer) sagaStepLines(r saga.Record) (out alert.List) {
+	out = append(out, describeSagaState(r).AppendIf(r.Error != "", " Error: {error}.", r.Error))
 	for _, s := range r.Steps {
+		if s.State == "running" && s.Text == "" && r.PauseReason == "" {
+			s.Text = e.stepActivity(s.Name)
+		}
 		if s.State != "" {
 			out = append(out, alert.New("Step", "Step {step} {state}", s.Name, s.State).AppendIf(s.Text != "", ": {result}", s.Text))
 		}
 	}
 	if p := r.Effects["published"]; p != "" {
-		out.Add("AttemptPublished", "This attempt published {routes}.", p)
+		out.Add("AttemptPublished", "This operation published new routes for gateways to apply: {routes}.", p)
 	}
-	if len(r.LastLines) > 0 {
-		out.Add("LastLogs", "Last log lines: {lines}", strings.Join(r.LastLines, " / "))
+	for _, line := range r.LastLines {
+		out.Add("LastLogs", "Instance log: {lines}", line)
 	}
 	return out
 }
 
-func sagaStateLine(r saga.Record) alert.Alert {
+// stepActivity describes what a running step is doing, or returns "" if its name is enough.
+func (e *explainer) stepActivity(step string) string {
+	if err := e.cluster.CheckCapacity(); err != nil && e.IsLeader && (step == "install" || step == "place") {
+		return "waiting because " + err.Error()
+	}
+	const acks, ready = "waiting for gateways to apply the route change", "waiting for instances to become ready"
+	return map[string]string{"install": "preparing the program on hosts", "ready": ready, "routes": acks, "publish": acks}[step]
+}
+
+func describeSagaState(r saga.Record) alert.Alert {
 	state := func(reason alert.Reason, template string, values ...any) alert.Alert {
 		return alert.New(reason, "The {kind} operation", r.Kind).AppendIf(r.Subject != "", " for {revision}", r.Subject).
 			Append(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).Append(template, values...)
@@ -134,8 +147,8 @@ func sagaStateLine(r saga.Record) alert.Alert {
 	return state("OperationRunning", "is at step {step}.", cmp.Or(r.CurrentStep(), "end"))
 }
 
-// catalogLines returns the report lines for the catalog: the generation and traffic in effect.
-func (e *explainer) catalogLines() (out alert.List) {
+// describeCatalog returns the report lines for the catalog: the generation and traffic in effect.
+func (e *explainer) describeCatalog() (out alert.List) {
 	if !e.stored.Catalog.Exists() {
 		return e.corruptRecordAlerts(service.KindCatalog)
 	}
@@ -148,45 +161,51 @@ func (e *explainer) catalogLines() (out alert.List) {
 	return out
 }
 
-func (e *explainer) publishedRouteLines() (out alert.List) {
+// describePublishedRoutes returns report lines that list the service's current and earlier routes.
+func (e *explainer) describePublishedRoutes() (out alert.List) {
 	r := e.stored.Routes
 	if !r.Exists() {
 		return e.corruptRecordAlerts(service.KindRoutes)
 	}
-	out = append(out, alert.New("RoutesPublished", "Published in route version {table}: {routes}", r.Version, service.RouteText(r.Value.Current)).
+	out = append(out, alert.New("RoutesPublished", "Current routes (version {table}): {routes}", r.Version, service.RouteText(r.Value.Current)).
 		AppendIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))
 	for _, p := range r.Value.Earlier {
-		out.Add("PreviousRoutes", "Previously, from route version {table}: {routes}", p.Sequence, service.RouteText(p.Route))
+		out.Add("PreviousRoutes", "Earlier routes (version {table}): {routes}", p.Sequence, service.RouteText(p.Route))
 	}
 	return out
 }
 
-// revisionLines returns the report's "revisions" section.
-func (e *explainer) revisionLines() (out alert.List) {
+// describeRevisions returns the report's "revisions" section.
+func (e *explainer) describeRevisions() (out alert.List) {
 	for _, doc := range e.stored.Revisions {
-		out = append(out, e.retentionLines(doc.Value)...)
+		out = append(out, e.describeRetention(doc.Value)...)
 	}
 	return out
 }
 
-// retentionLines explains why the revision has not been cleaned up, and when it will be.
-func (e *explainer) retentionLines(r service.Revision) (out alert.List) {
+// describeRetention explains why the revision has not been cleaned up, and when it will be.
+func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	add := func(reason alert.Reason, template string, values ...any) {
-		out = append(out, alert.New(reason, "{revision} ({state}) ", r.Name, r.State).Append(template, values...))
+		a := alert.New(reason, "{revision} ({state}) ", r.Name, r.State)
+		if r.State == service.RevisionServing { // means deployed, with or without traffic
+			a.Message = r.Name + " "
+		}
+		out = append(out, a.Append(template, values...))
 	}
 	switch c := e.stored.Catalog.Value; {
 	case c.Serves(r.Name):
-		add("HasTraffic", "receives traffic. If traffic moves elsewhere, its instances run for at least {grace} more.", service.CollectAfter)
+		add("HasTraffic", "receives traffic.")
+		out[0].Details["grace"] = service.CollectAfter.String()
 	case c.Referenced(r.Name):
 		add("Referenced", "is retained while it is tagged or the latest revision.")
 	case c.Warm == r.Name:
-		add("Warm", "is kept warm for a fast rollback until {until}.", c.WarmUntil)
+		add("Warm", "keeps running without traffic, for a fast rollback, until {until}.", c.WarmUntil)
 	case e.stored.RetentionReason(r) != "":
 		add("InRollout", "is retained because {cause}.", e.stored.RetentionReason(r))
 	}
 	published := service.RoutesTo(e.stored.Routes.Value.Current, r.Name)
 	if cause, reached := e.reach.MayRouteToRevision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
-		add("Routable", "is retained until all gateways have applied and saved routes without it: {cause}.", cause)
+		add("Routable", "cannot be stopped yet because {cause}.", cause)
 	}
 	if p := e.reach.StaleCallers(r.Name); !p.Empty() && !published {
 		add("InClientViews", "may still be used by {clients}.", p.Text())

@@ -65,7 +65,7 @@ func (a *artifactCache) download(ctx context.Context, digest, path string) error
 	})
 }
 
-// deleteUnused deletes the artifacts last used before cutoff, unless their digest is in resourcesInUse.
+// deleteUnused deletes the artifacts last used before cutoff, unless inUse contains their digest.
 func (a *artifactCache) deleteUnused(inUse map[string]bool, cutoff time.Time) error {
 	entries, err := os.ReadDir(a.dir)
 	if err != nil {

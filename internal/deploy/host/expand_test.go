@@ -33,7 +33,7 @@ var expandEnv = map[string]string{"PORT": "20001", "NAME": "hello", "NESTED": "$
 func TestExpand_MatchesKubernetes(t *testing.T) {
 	for _, c := range expandCases {
 		if got := expandVars(c.in, expandEnv); got != c.want {
-			t.Errorf("expand(%q) = %q, want %q", c.in, got, c.want)
+			t.Errorf("expandVars(%q) = %q, want %q", c.in, got, c.want)
 		}
 	}
 }
@@ -44,7 +44,7 @@ func FuzzExpand(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, inst string) {
 		if got := expandVars(inst, nil); !strings.Contains(inst, "$$") && got != inst {
-			t.Errorf("expand(%q) = %q without any variable", inst, got)
+			t.Errorf("expandVars(%q) = %q without any variable", inst, got)
 		}
 		if got := expandVars(strings.ReplaceAll(inst, "$", "$$"), expandEnv); got != inst {
 			t.Errorf("escaped %q came back as %q", inst, got)

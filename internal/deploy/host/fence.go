@@ -9,7 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const maxEarlierIncarnations = 16 // limits the length of [Fence.Earlier]
+// maxEarlierIncarnations is how many past incarnations a host remembers, to reject stale leaders.
+const maxEarlierIncarnations = 16
 
 // Fence rejects commands from superseded leaders. It is immutable: Evaluate returns the updated
 // fence, which must be persisted before the command runs.
@@ -20,11 +21,11 @@ type Fence struct {
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }
 
-// FenceResult is the updated Fence after a leader's epoch has been accepted.
+// FenceResult describes how accepting a leader changes the host's record of leader epochs.
 type FenceResult struct {
-	Fence          Fence
-	Changed        bool // Fence must be persisted before the command runs
-	NewIncarnation bool // the store was replaced; restoring a backup keeps the incarnation
+	Fence          Fence // the updated record
+	Changed        bool  // the record must be saved before the host obeys this leader
+	NewIncarnation bool  // the store was replaced; restoring a backup keeps the incarnation
 }
 
 // Evaluate decides whether to obey the leader with epoch e. It returns [errcode.Superseded] if a

@@ -89,8 +89,8 @@ func (h *Host) assemble(cfg Config) error {
 		sv.slots[name] = newSlot(r)
 	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
-		Hello: &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
-		Dial:  cfg.DialGateway, Redial: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
+		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
+		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
 		ReleasePort: registry.Release, OnChange: sv.markAllChanged,
 	})
 	if err != nil {

@@ -111,7 +111,7 @@ func (sv *supervisor) handleExit(inst *instance, status, daemonMessage string) {
 	sv.log.Info("instance exited", "instance", inst.rec.ID, "slot", inst.slotID(), "status", status, "live_for", liveFor)
 }
 
-// liveFor returns how long the instance has been ready without interruption, or 0 if it is not.
+// liveFor returns the time since the instance last entered the live state, or 0 if it is not live.
 func (inst *instance) liveFor() time.Duration {
 	if inst.liveSince.IsZero() {
 		return 0

@@ -25,9 +25,9 @@ const (
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
 	dirIdentities = "identities"
-	fileFence     = "fence.json"
+	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"
-	fileHostID    = "marker.json"
+	fileHostID    = "marker.json" // the random ID with which the host marks its processes
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {

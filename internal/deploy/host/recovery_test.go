@@ -181,7 +181,7 @@ func TestRecovery_RestoresCorruptMarker(t *testing.T) {
 			}
 			r := startHostIn(t, dir, nil)
 			if inst := r.awaitLive(t); inst.GetPid() != old.GetPid() || r.Marker() != hostID {
-				t.Errorf("adopted %v, want %v; marker = %s, want %s", inst, old, r.Marker(), hostID)
+				t.Errorf("adopted %v, want %v; host ID = %s, want %s", inst, old, r.Marker(), hostID)
 			}
 			if _, err := os.Stat(filepath.Join(dir, "marker.json.bad")); err != nil {
 				t.Error(err)

@@ -44,7 +44,7 @@ func (sv *supervisor) fullReport() *pb.HostReport {
 	clear(sv.pending.removed)
 	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(sv.slots))}
 	for _, id := range slices.Sorted(maps.Keys(sv.instances)) {
-		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.HeldByDisconnected(id)))
+		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.StrandedCredits(id)))
 	}
 	return r
 }
@@ -59,7 +59,7 @@ func (sv *supervisor) deltaReport() *pb.HostReport {
 	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(sv.pending.removed))}
 	for _, id := range slices.Sorted(maps.Keys(sv.pending.changed)) {
 		if inst := sv.instances[id]; inst != nil {
-			r.Instances = append(r.Instances, instanceReport(inst, sv.credits.HeldByDisconnected(id)))
+			r.Instances = append(r.Instances, instanceReport(inst, sv.credits.StrandedCredits(id)))
 		}
 	}
 	clear(sv.pending.changed)

@@ -148,7 +148,7 @@ func (s *session) runQueue(target string, cmd *pb.HostCommand) {
 		res := &pb.CommandResult{Id: cmd.GetId()}
 		if err != nil {
 			res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
-			s.client.log.Warn("cannot execute a control-plane command", "target", target, "error", err)
+			s.client.log.Warn("cannot prepare, start or stop instances on this host", "target", target, "error", err)
 		}
 		// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
 		if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {

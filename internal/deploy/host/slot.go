@@ -36,7 +36,7 @@ func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}
 func (s *slot) wakeSupervisor() { notify.Signal(s.wake) }
 
 // recordExitLocked wakes the slot's goroutine after an instance exits. If the current instance exited
-// unexpectedly, it schedules a restart. liveFor is how long the instance had been ready.
+// unexpectedly, it schedules a restart. liveFor is how long the instance had been live.
 func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing) {
 	defer s.wakeSupervisor()
 	if inst.stopping || inst.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
@@ -46,7 +46,7 @@ func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing)
 }
 
 // recordFailureLocked counts a restart and schedules it with exponential backoff. The backoff starts
-// over if liveFor, the time that the failed instance had been ready, is at least t.BackoffReset.
+// over if liveFor, the time that the failed instance had been live, is at least t.BackoffReset.
 func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
 	s.rec.Restarts++
 	if liveFor >= t.BackoffReset {

@@ -178,7 +178,7 @@ func (f *watcher) newResult(outcome string, r saga.Record, reason string) *Resul
 // to other revisions by name. Otherwise it returns "".
 func (f *watcher) pinnedTrafficHint(r saga.Record) string {
 	pinned := f.desired.value.PinnedTrafficText()
-	if r.Kind != service.WorkDeploy || f.isPauseResumeOrAbort() && f.kind != kindResume || pinned == "" || f.catalog.value.Serves(f.catalog.value.Latest) {
+	if r.Kind != service.WorkDeploy || f.watchesPauseResumeOrAbort() && f.kind != kindResume || pinned == "" || f.catalog.value.Serves(f.catalog.value.Latest) {
 		return ""
 	}
 	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",

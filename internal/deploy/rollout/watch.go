@@ -218,14 +218,14 @@ const (
 	kindAbort  = "abort"
 )
 
-func (f *watcher) isPauseResumeOrAbort() bool {
+func (f *watcher) watchesPauseResumeOrAbort() bool {
 	return f.kind == kindPause || f.kind == kindResume || f.kind == kindAbort
 }
 
 // affectsSaga reports whether the watched change pauses, resumes or aborts saga r. It ignores a
 // finished saga unless alreadyTracked is true.
 func (f *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
-	if !f.isPauseResumeOrAbort() || r.Generation > f.generation || !alreadyTracked && !r.Open() {
+	if !f.watchesPauseResumeOrAbort() || r.Generation > f.generation || !alreadyTracked && !r.Open() {
 		return false
 	}
 	switch r.Kind {
@@ -249,7 +249,7 @@ func (f *watcher) currentSaga() (saga.Record, bool) {
 		}
 	}
 	// A service without traffic must finish its first deploy before any other kind of change.
-	if f.kind == "" || f.isPauseResumeOrAbort() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
+	if f.kind == "" || f.watchesPauseResumeOrAbort() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
 		return newest.value, newest.exists
 	}
 	return matching.value, matching.exists

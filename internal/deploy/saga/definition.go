@@ -56,7 +56,7 @@ var (
 	ErrAborted = errors.New("aborted")
 )
 
-// Code identifies the cause of a failed attempt. The saga's owner defines the values.
+// Code identifies the cause of a failed attempt. Users of this package define the values.
 type Code string
 
 // CodePlatformError is recorded for an error that has no code of its own.

@@ -38,7 +38,7 @@ type Record struct {
 	// ID is the string form of the saga's [Identity].
 	ID   string `json:"id"`
 	Kind string `json:"kind"` // e.g. deploy or scale
-	// DefinitionVersion is the version of the [DefinitionVersion] that wrote the record.
+	// DefinitionVersion identifies the version of the saga's step list; see [Definition.Version].
 	DefinitionVersion int    `json:"definition"`
 	Owner             string `json:"owner"`             // the service
 	Subject           string `json:"subject,omitempty"` // the revision
@@ -101,11 +101,11 @@ func (r Record) clone() Record {
 	return r
 }
 
-// Identity identifies a saga. UID keeps it unique even if an owner or subject name is reused.
+// Identity identifies a saga. UID keeps it unique even if a service or revision name is reused.
 type Identity struct {
-	Owner   string // e.g. a service; must not contain dots
-	Kind    string
-	Subject string // e.g. a revision; optional
+	Owner   string // the service that the saga changes; must not contain dots
+	Kind    string // the operation, such as "deploy" or "scale"
+	Subject string // the revision that the saga acts on, if any
 	UID     string // a ULID
 }
 
@@ -114,7 +114,7 @@ func (i Identity) String() string {
 	return i.Owner + "." + i.Kind + "." + cmp.Or(i.Subject, "-") + "." + i.UID
 }
 
-// OwnerOf returns the owner part of a saga ID, which is available even if the record is corrupt.
+// OwnerOf extracts the service name from a saga ID. It works even if the saga's record is corrupt.
 func OwnerOf(id string) string {
 	owner, _, _ := strings.Cut(id, ".")
 	return owner

@@ -37,7 +37,7 @@ type Reader struct {
 	Gateways    GatewayLister
 	Revocations *identity.RevocationList
 	// AssessHosts fills in each host's availability, load and health, as used to place instances.
-	AssessHosts func(*service.World)
+	AssessHosts func(*service.ClusterState)
 	// StaleCallers returns the clients whose cached endpoint lists may still include the instances.
 	StaleCallers func(service string, instances []string) routing.StaleCallers
 }

@@ -15,7 +15,7 @@ import (
 
 // Snapshot returns a service's records and the state of all hosts and gateways. It rereads up to
 // twice if the store changes meanwhile, so a dependent write must still check record versions.
-func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.World, error) {
+func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.ClusterState, error) {
 	for attempt := 1; ; attempt++ {
 		s := &service.Snapshot{Service: name}
 		var first uint64
@@ -38,9 +38,9 @@ func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot,
 				}
 			}
 		}
-		w, err := rd.readWorld(ctx, &s.Corrupt)
-		if err != nil || w.Sequence == first || attempt == 3 {
-			return s, w, err
+		cs, err := rd.readClusterState(ctx, &s.Corrupt)
+		if err != nil || cs.Sequence == first || attempt == 3 {
+			return s, cs, err
 		}
 	}
 }

@@ -43,7 +43,7 @@ type Result struct {
 	View view.Service
 	// The zones whose fraction guard activated or reset with this view.
 	ActivatedGuards, ResetGuards []view.ZoneStatus
-	// NoneHealthy is true if the fraction guard counted some instances and all are ineligible.
+	// NoneHealthy is true if the fraction guard counted some instances and none of them is healthy.
 	NoneHealthy bool
 
 	oldEndpoints   []view.Endpoint // from the previous view; set only by AssembleIncremental
@@ -53,13 +53,13 @@ type Result struct {
 // Assembler builds the successive views of one service.
 type Assembler struct {
 	Policy GuardPolicy
-	guards map[zoneSetKey]guardState // fraction guard states as of the latest view
-	cache  *viewCache                // nil if the next view must be built in full
+	guards map[guardKey]guardState // fraction guard states as of the latest view
+	cache  *viewCache              // nil if the next view must be built in full
 }
 
-// zoneSetKey identifies a zoneSet by request group and zone. zone is empty for the set that combines
-// all zones with fewer than minZoneSize instances.
-type zoneSetKey struct{ group, zone string }
+// guardKey identifies a fraction guard by request group and zone. zone is empty for the guard that
+// covers all zones with fewer than minZoneSize instances.
+type guardKey struct{ group, zone string }
 
 // Assemble builds a service's view from its route and its instances, which must be sorted by ID. The
 // version, epoch and digest of Result.View are left unset.
@@ -69,7 +69,7 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 	for i := range weights {
 		weights[i] = notInView
 	}
-	states := map[zoneSetKey]guardState{}
+	states := map[guardKey]guardState{}
 	counted, healthy := 0, 0
 	cache := newViewCache(len(instances))
 	for _, group := range requestGroups(r) {
@@ -93,7 +93,7 @@ func (a *Assembler) Assemble(r routetable.Route, instances []Instance) Result {
 			}
 			counted, healthy = counted+status.Counted, healthy+status.InRotation
 			out.View.Zones = append(out.View.Zones, status)
-			cache.addZoneSet(&set, status, instances, states[set.zoneSetKey].active)
+			cache.addZone(&set, status, instances, states[set.guardKey].active)
 		}
 	}
 	a.guards = states
@@ -145,7 +145,8 @@ func (inst *Instance) weight(applySlowStart, ignoreHealth bool) int {
 	return w
 }
 
-// ejected reports whether the instance is ineligible but neither terminating nor removed.
+// ejected reports whether the instance's verdict keeps it from receiving traffic. It is false for
+// instances that are shutting down or deregistered.
 func (inst *Instance) ejected() bool {
 	return !inst.Verdict.InRotation() && !inst.Terminating && !inst.Removed
 }
@@ -180,32 +181,32 @@ func indexesForRevisions(instances []Instance, revisions []string) []int32 {
 	return indexes
 }
 
-// zoneSet is the unit that the fraction guard checks: a request group's instances in one zone. Zones
-// with fewer than minZoneSize instances are combined into one zoneSet.
-type zoneSet struct {
-	zoneSetKey
+// zoneInstances holds a request group's instances in one zone, for the fraction guard to check. Zones
+// with fewer than minZoneSize instances are combined and treated as one zone.
+type zoneInstances struct {
+	guardKey
 	indexes    []int32 // indexes into the service's instances
-	numCounted int     // instances that the fraction guard counts; zero for combined zones
+	numCounted int     // size compared with minZoneSize; unset once zones are combined
 	serving    []int32 // indexes of the instances that receive traffic
 }
 
 // splitByZone divides the instances at the given indexes by zone. Small zones are combined, because
 // the healthy fraction of one or two instances is not meaningful.
-func splitByZone(group string, instances []Instance, indexes []int32) (sets []zoneSet) {
+func splitByZone(group string, instances []Instance, indexes []int32) (sets []zoneInstances) {
 	for _, i := range indexes {
 		inst := &instances[i]
-		at := slices.IndexFunc(sets, func(set zoneSet) bool { return set.zone == inst.Zone })
+		at := slices.IndexFunc(sets, func(set zoneInstances) bool { return set.zone == inst.Zone })
 		if at < 0 {
 			at = len(sets)
-			sets = append(sets, zoneSet{zoneSetKey: zoneSetKey{group, inst.Zone}})
+			sets = append(sets, zoneInstances{guardKey: guardKey{group, inst.Zone}})
 		}
 		sets[at].indexes = append(sets[at].indexes, i)
 		if inst.countsForGuard() {
 			sets[at].numCounted++
 		}
 	}
-	combined := zoneSet{zoneSetKey: zoneSetKey{group: group}}
-	sets = slices.DeleteFunc(sets, func(set zoneSet) bool {
+	combined := zoneInstances{guardKey: guardKey{group: group}}
+	sets = slices.DeleteFunc(sets, func(set zoneInstances) bool {
 		small := set.numCounted < minZoneSize
 		if small {
 			combined.indexes = append(combined.indexes, set.indexes...)

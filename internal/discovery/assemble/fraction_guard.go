@@ -33,12 +33,13 @@ const (
 	// recoveryMargin prevents flapping: an active fraction guard resets only when the healthy fraction
 	// exceeds the minimum by this many thousandths.
 	recoveryMargin = 100
-	minZoneSize    = 3 // the fraction guard checks zones with fewer instances together
+	minZoneSize    = 3 // smaller zones are combined and checked as one zone
 )
 
-// applyGuard runs the fraction guard on set and returns the zone status to publish. It fills in
-// set.serving, saves the guard's state in newStates, and adds any activation or reset to result.
-func (a *Assembler) applyGuard(set *zoneSet, instances []Instance, result *Result, newStates map[zoneSetKey]guardState) view.ZoneStatus {
+// applyGuard runs the fraction guard on one zone's instances and returns the status to publish. It
+// lists the instances that get traffic in set.serving, and saves the guard's state in newStates. Any
+// activation or reset is added to result.
+func (a *Assembler) applyGuard(set *zoneInstances, instances []Instance, result *Result, newStates map[guardKey]guardState) view.ZoneStatus {
 	status := view.ZoneStatus{Group: set.group, Zone: set.zone}
 	counted, healthy := make([]int32, 0, len(set.indexes)), make([]int32, 0, len(set.indexes))
 	for _, i := range set.indexes {
@@ -58,7 +59,7 @@ func (a *Assembler) applyGuard(set *zoneSet, instances []Instance, result *Resul
 		if prev.active {
 			result.ResetGuards = append(result.ResetGuards, status)
 		}
-		newStates[set.zoneSetKey] = a.inactiveGuardState(set, instances, healthy)
+		newStates[set.guardKey] = a.inactiveGuardState(set, instances, healthy)
 		return status
 	}
 	holdMode := a.Policy.Mode == HoldForOperator
@@ -79,17 +80,17 @@ func (a *Assembler) applyGuard(set *zoneSet, instances []Instance, result *Resul
 		set.serving = counted
 	}
 	prev.status, prev.numServing, prev.combinedZones = status, len(set.serving), a.combinedZones(set, instances)
-	newStates[set.zoneSetKey] = prev
+	newStates[set.guardKey] = prev
 	return status
 }
 
-// guardState is the state of the fraction guard for one zoneSet.
+// guardState is the state of the fraction guard for a request group's instances in one zone.
 type guardState struct {
 	active        bool            // too few instances are healthy
-	keptIDs       map[string]bool // in HoldForOperator mode, the instances to keep in rotation; nil if unknown
-	decision      Decision
+	keptIDs       map[string]bool // instances to keep in rotation until an operator decides; nil means all
+	decision      Decision        // whether an operator approved ejecting the unhealthy instances
 	ejectableIDs  map[string]bool // instances whose ejection an operator accepted; nil means all
-	combinedZones map[string]bool // names of the zones that the set combines; nil if unknown
+	combinedZones map[string]bool // small zones that are checked as one; nil if not recorded
 	status        view.ZoneStatus // the published instance counts
 	numServing    int             // instances that receive traffic
 }
@@ -102,8 +103,8 @@ func instanceIDs(instances []Instance, indexes []int32) map[string]bool {
 	return out
 }
 
-// inactiveGuardState returns the fraction guard state for a set that has enough healthy instances.
-func (a *Assembler) inactiveGuardState(set *zoneSet, instances []Instance, healthyIndexes []int32) guardState {
+// inactiveGuardState returns the fraction guard state for a zone that has enough healthy instances.
+func (a *Assembler) inactiveGuardState(set *zoneInstances, instances []Instance, healthyIndexes []int32) guardState {
 	if a.Policy.Mode != HoldForOperator {
 		return guardState{}
 	}
@@ -137,10 +138,10 @@ type ActiveGuard struct {
 	view.ZoneStatus
 	// NumServing is the number of instances that still receive traffic.
 	NumServing int
-	Decision   Decision
+	Decision   Decision // whether an operator approved ejecting the unhealthy instances
 	// KeptIDs lists the instances kept in rotation in HoldForOperator mode, sorted.
 	KeptIDs []string
-	// EjectableIDs limits an Accepted decision to these instances, sorted. Empty means no limit.
+	// EjectableIDs, if not empty, limits the operator's approval to these instances. It is sorted.
 	EjectableIDs []string
 }
 
@@ -163,7 +164,7 @@ func (a *Assembler) ActiveGuards() (guards []ActiveGuard) {
 
 // updateGuardCounts saves new instance counts for an active fraction guard.
 func (a *Assembler) updateGuardCounts(status view.ZoneStatus) {
-	key := zoneSetKey{status.Group, status.Zone}
+	key := guardKey{status.Group, status.Zone}
 	state := a.guards[key]
 	if state.status = status; !status.DegradedConfidence { // only healthy instances are served
 		state.numServing = status.InRotation
@@ -175,7 +176,7 @@ func (a *Assembler) updateGuardCounts(status view.ZoneStatus) {
 // decision lasts until the guard resets. Decide returns false unless the guard for the request group
 // and zone is active in HoldForOperator mode.
 func (a *Assembler) Decide(group, zone string, d Decision) bool {
-	key := zoneSetKey{group, zone}
+	key := guardKey{group, zone}
 	state := a.guards[key]
 	if !state.active || a.Policy.Mode != HoldForOperator {
 		return false
@@ -198,7 +199,7 @@ func (a *Assembler) Restore(g ActiveGuard) {
 		state.ejectableIDs[id] = true
 	}
 	if a.guards == nil {
-		a.guards = map[zoneSetKey]guardState{}
+		a.guards = map[guardKey]guardState{}
 	}
-	a.guards[zoneSetKey{g.Group, g.Zone}] = state
+	a.guards[guardKey{g.Group, g.Zone}] = state
 }

@@ -1,8 +1,8 @@
 package assemble
 
-// previousGuardState returns the fraction guard state that set carries over from the previous view.
-func (a *Assembler) previousGuardState(set *zoneSet, instances []Instance) guardState {
-	prev := a.guards[set.zoneSetKey]
+// previousGuardState returns the fraction guard state that a zone inherits from the previous view.
+func (a *Assembler) previousGuardState(set *zoneInstances, instances []Instance) guardState {
+	prev := a.guards[set.guardKey]
 	if a.Policy.Mode != HoldForOperator {
 		return prev
 	}
@@ -13,19 +13,19 @@ func (a *Assembler) previousGuardState(set *zoneSet, instances []Instance) guard
 }
 
 // lookupGuard returns the saved fraction guard state that covers a zone, and its key in a.guards.
-func (a *Assembler) lookupGuard(group, zone string) (state guardState, key zoneSetKey, found bool) {
-	key = zoneSetKey{group, zone}
+func (a *Assembler) lookupGuard(group, zone string) (state guardState, key guardKey, found bool) {
+	key = guardKey{group, zone}
 	if state, found = a.guards[key]; found {
 		return state, key, true
 	}
-	key = zoneSetKey{group: group}
+	key = guardKey{group: group}
 	state, found = a.guards[key]
 	return state, key, found && state.combinedZones[zone]
 }
 
-// combinedZones returns the names of the zones that set combines. It returns nil if the set is for a
-// single large zone, or if the mode is not HoldForOperator.
-func (a *Assembler) combinedZones(set *zoneSet, instances []Instance) map[string]bool {
+// combinedZones returns the names of the small zones whose instances were merged into set. It returns
+// nil if no zones were merged, or if the fraction guard is not in HoldForOperator mode.
+func (a *Assembler) combinedZones(set *zoneInstances, instances []Instance) map[string]bool {
 	if a.Policy.Mode != HoldForOperator || set.zone != "" {
 		return nil
 	}
@@ -36,19 +36,19 @@ func (a *Assembler) combinedZones(set *zoneSet, instances []Instance) map[string
 	return zones
 }
 
-// zonesRegrouped reports whether any zone in set belonged to another zoneSet in the previous view.
-func (a *Assembler) zonesRegrouped(set *zoneSet, instances []Instance) bool {
+// zonesRegrouped reports whether any zone in set was merged or split off since the previous view.
+func (a *Assembler) zonesRegrouped(set *zoneInstances, instances []Instance) bool {
 	for _, i := range set.indexes {
-		if _, key, found := a.lookupGuard(set.group, instances[i].Zone); found && key != set.zoneSetKey {
+		if _, key, found := a.lookupGuard(set.group, instances[i].Zone); found && key != set.guardKey {
 			return true
 		}
 	}
 	return false
 }
 
-// inheritGuardState derives the fraction guard state of set from the sets that its zones belonged to
-// before. Operator decisions carry over only if they cover every pending ejection.
-func (a *Assembler) inheritGuardState(set *zoneSet, instances []Instance) guardState {
+// inheritGuardState rebuilds the fraction guard's state after small zones were merged or split. An
+// operator's decision on ejections is kept only if it covers all unhealthy instances in rotation.
+func (a *Assembler) inheritGuardState(set *zoneInstances, instances []Instance) guardState {
 	next := guardState{keptIDs: map[string]bool{}, ejectableIDs: map[string]bool{}}
 	needsDecision, declined, accepted := false, false, false
 	for _, i := range set.indexes {
@@ -86,9 +86,9 @@ func (a *Assembler) inheritGuardState(set *zoneSet, instances []Instance) guardS
 	return next
 }
 
-// recheckDecision returns the state with an Accepted decision reset to Undecided if an instance
-// outside ejectableIDs is now unhealthy.
-func (s guardState) recheckDecision(set *zoneSet, instances []Instance) guardState {
+// recheckDecision withdraws an operator's approval to eject specific instances if another instance
+// has become unhealthy. It returns the updated state.
+func (s guardState) recheckDecision(set *zoneInstances, instances []Instance) guardState {
 	if s.decision != Accepted || s.ejectableIDs == nil {
 		return s
 	}

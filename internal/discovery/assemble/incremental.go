@@ -10,18 +10,18 @@ import (
 type viewCache struct {
 	view          *view.Service
 	endpointIndex []int32         // per instance: index in view.Endpoints, or notInView
-	zoneSetIndex  []int32         // per instance: index in zoneSets, or notInView
-	flags         []instanceFlags // per instance
-	zoneSets      []zoneSetCounts
-	warmCounts    []int // per request group: instances in rotation and past slow start
-	groupsOverlap bool  // some instance serves two request groups
+	zoneIndex     []int32         // per instance: index in zones, or notInView
+	flags         []instanceFlags // per instance: whether it is counted, in rotation and past slow start
+	zones         []zoneCounts    // per request group and zone
+	warmCounts    []int           // per request group: instances in rotation and past slow start
+	groupsOverlap bool            // some instance serves two request groups
 }
 
-// zoneSetCounts holds a zoneSet's instance counts and whether its fraction guard is active.
-type zoneSetCounts struct {
+// zoneCounts holds the fraction guard's instance counts for one request group in one zone.
+type zoneCounts struct {
 	view.ZoneStatus
-	groupIndex, zoneIndex int // indexes into viewCache.warmCounts and the view's Zones
-	guardActive           bool
+	groupIndex, viewZoneIndex int // positions of the request group in the cache, and of the zone in the view
+	guardActive               bool
 }
 
 // instanceFlags is a bit set that summarizes an instance's state.
@@ -29,11 +29,12 @@ type instanceFlags uint8
 
 const (
 	isCounted    instanceFlags = 1 << iota // counts towards the healthy fraction
-	isInRotation                           // counted, and not ineligible
+	isInRotation                           // counted, and its verdict allows traffic
 	isWarm                                 // in rotation and past slow start
 )
 
-func (inst *Instance) flags() (f instanceFlags) {
+// rotationFlags returns whether the instance counts for the fraction guard, is in rotation and is warmed up.
+func (inst *Instance) rotationFlags() (f instanceFlags) {
 	if !inst.countsForGuard() {
 		return 0
 	}
@@ -48,24 +49,24 @@ func (inst *Instance) flags() (f instanceFlags) {
 }
 
 func newViewCache(numInstances int) *viewCache {
-	c := &viewCache{endpointIndex: make([]int32, numInstances), zoneSetIndex: make([]int32, numInstances), flags: make([]instanceFlags, numInstances)}
-	for i := range c.zoneSetIndex {
-		c.endpointIndex[i], c.zoneSetIndex[i] = notInView, notInView
+	c := &viewCache{endpointIndex: make([]int32, numInstances), zoneIndex: make([]int32, numInstances), flags: make([]instanceFlags, numInstances)}
+	for i := range c.zoneIndex {
+		c.endpointIndex[i], c.zoneIndex[i] = notInView, notInView
 	}
 	return c
 }
 
-// addZoneSet caches the counts and instance flags of set. The last element of c.warmCounts must
-// belong to the set's request group.
-func (c *viewCache) addZoneSet(set *zoneSet, status view.ZoneStatus, instances []Instance, guardActive bool) {
+// addZone caches the counts and rotation state of a request group's instances in one zone. That
+// request group must be the one most recently appended to c.warmCounts.
+func (c *viewCache) addZone(set *zoneInstances, status view.ZoneStatus, instances []Instance, guardActive bool) {
 	for _, i := range set.indexes {
-		c.groupsOverlap = c.groupsOverlap || c.zoneSetIndex[i] != notInView
-		c.zoneSetIndex[i], c.flags[i] = int32(len(c.zoneSets)), instances[i].flags()
+		c.groupsOverlap = c.groupsOverlap || c.zoneIndex[i] != notInView
+		c.zoneIndex[i], c.flags[i] = int32(len(c.zones)), instances[i].rotationFlags()
 		if c.flags[i]&isWarm != 0 {
 			c.warmCounts[len(c.warmCounts)-1]++
 		}
 	}
-	c.zoneSets = append(c.zoneSets, zoneSetCounts{ZoneStatus: status, groupIndex: len(c.warmCounts) - 1, guardActive: guardActive})
+	c.zones = append(c.zones, zoneCounts{ZoneStatus: status, groupIndex: len(c.warmCounts) - 1, guardActive: guardActive})
 }
 
 // AssembleIncremental updates the previous view for the instances at changedIndexes. The route,
@@ -73,7 +74,7 @@ func (c *viewCache) addZoneSet(set *zoneSet, status view.ZoneStatus, instances [
 func (a *Assembler) AssembleIncremental(instances []Instance, changedIndexes []int32) (Result, bool) {
 	c := a.cache
 	a.cache = nil // a failed updateCounts leaves the cache inconsistent
-	if c == nil || c.groupsOverlap || len(c.zoneSetIndex) != len(instances) || a.Policy.Mode == HoldForOperator || !a.updateCounts(c, instances, changedIndexes) {
+	if c == nil || c.groupsOverlap || len(c.zoneIndex) != len(instances) || a.Policy.Mode == HoldForOperator || !a.updateCounts(c, instances, changedIndexes) {
 		return Result{}, false
 	}
 	out, counted, healthy := Result{oldEndpoints: c.view.Endpoints}, 0, 0
@@ -81,8 +82,8 @@ func (a *Assembler) AssembleIncremental(instances []Instance, changedIndexes []i
 		c.view, out.changedIndexes = c.updatedView(instances, changedIndexes)
 	}
 	a.cache, out.View = c, *c.view
-	for i := range c.zoneSets {
-		set := &c.zoneSets[i]
+	for i := range c.zones {
+		set := &c.zones[i]
 		counted, healthy = counted+set.Counted, healthy+set.InRotation
 		if set.guardActive {
 			a.updateGuardCounts(set.ZoneStatus)
@@ -97,8 +98,8 @@ func (a *Assembler) AssembleIncremental(instances []Instance, changedIndexes []i
 func (c *viewCache) updatedView(instances []Instance, changedIndexes []int32) (_ *view.Service, endpointIndexes []int32) {
 	v := *c.view
 	v.Endpoints, v.Zones = slices.Clone(v.Endpoints), slices.Clone(v.Zones)
-	for i := range c.zoneSets {
-		v.Zones[c.zoneSets[i].zoneIndex].InRotation = c.zoneSets[i].InRotation
+	for i := range c.zones {
+		v.Zones[c.zones[i].viewZoneIndex].InRotation = c.zones[i].InRotation
 	}
 	for _, i := range changedIndexes {
 		if c.endpointIndex[i] != notInView {
@@ -112,9 +113,9 @@ func (c *viewCache) updatedView(instances []Instance, changedIndexes []int32) (_
 
 // setView stores v as the starting point of the next incremental update.
 func (c *viewCache) setView(v *view.Service) {
-	for i := range c.zoneSets {
-		set := &c.zoneSets[i]
-		set.zoneIndex = slices.IndexFunc(v.Zones, func(z view.ZoneStatus) bool { return z.Group == set.Group && z.Zone == set.Zone })
+	for i := range c.zones {
+		set := &c.zones[i]
+		set.viewZoneIndex = slices.IndexFunc(v.Zones, func(z view.ZoneStatus) bool { return z.Group == set.Group && z.Zone == set.Zone })
 	}
 	c.view = v
 }
@@ -124,11 +125,11 @@ func (c *viewCache) setView(v *view.Service) {
 func (a *Assembler) updateCounts(c *viewCache, instances []Instance, changedIndexes []int32) bool {
 	oldWarmCounts := slices.Clone(c.warmCounts)
 	for _, i := range changedIndexes {
-		if c.zoneSetIndex[i] == notInView {
+		if c.zoneIndex[i] == notInView {
 			continue
 		}
-		inst, prev, set := &instances[i], c.flags[i], &c.zoneSets[c.zoneSetIndex[i]]
-		cur := inst.flags()
+		inst, prev, set := &instances[i], c.flags[i], &c.zones[c.zoneIndex[i]]
+		cur := inst.rotationFlags()
 		if prev&isCounted != cur&isCounted || cur&isCounted == 0 && (c.endpointIndex[i] != notInView) != inst.ejected() {
 			return false
 		}
@@ -136,8 +137,8 @@ func (a *Assembler) updateCounts(c *viewCache, instances []Instance, changedInde
 		c.warmCounts[set.groupIndex] += int(cur&isWarm)/int(isWarm) - int(prev&isWarm)/int(isWarm)
 		c.flags[i] = cur
 	}
-	for i := range c.zoneSets {
-		if set := &c.zoneSets[i]; a.tooFewHealthy(set.InRotation, set.Counted, set.guardActive) != set.guardActive {
+	for i := range c.zones {
+		if set := &c.zones[i]; a.tooFewHealthy(set.InRotation, set.Counted, set.guardActive) != set.guardActive {
 			return false
 		}
 	}
@@ -152,7 +153,7 @@ func (a *Assembler) updateCounts(c *viewCache, instances []Instance, changedInde
 // endpoint returns the endpoint to publish for inst, the service's i-th instance. The instance must
 // be in the cached view.
 func (c *viewCache) endpoint(inst *Instance, i int32) view.Endpoint {
-	set := &c.zoneSets[c.zoneSetIndex[i]]
+	set := &c.zones[c.zoneIndex[i]]
 	if c.flags[i]&isInRotation != 0 || c.flags[i]&isCounted != 0 && set.DegradedConfidence {
 		return inst.endpointWithWeight(inst.weight(c.warmCounts[set.groupIndex] > 0, set.DegradedConfidence))
 	}

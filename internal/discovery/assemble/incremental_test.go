@@ -62,7 +62,7 @@ func TestAmend_EqualsAssemble(t *testing.T) {
 		}
 	})
 	if amended == 0 {
-		t.Error("Amend never succeeded")
+		t.Error("AssembleIncremental never succeeded")
 	}
 }
 

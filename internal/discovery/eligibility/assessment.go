@@ -55,15 +55,15 @@ func (s *State) assess(c *Params, now int64) assessment {
 	a.quorum = a.failingReporters != 0 && 4*a.failingReporters.Count() >= a.reporters.Count()
 	a.recentErrorRate = a.errorRate
 	if s.Outcomes.Episode != nil {
-		a.applyFailureRun(c, s)
+		a.compareWithPeers(c, s)
 	}
 	a.excessRate = a.errorRate - min(a.peerErrorRate, a.errorRate)
 	return a
 }
 
-// applyFailureRun compares the instance's run of failures with the other instances' results, and sets
-// whether the difference is significant. At low traffic, it also takes the error rate from that run.
-func (a *assessment) applyFailureRun(c *Params, s *State) {
+// compareWithPeers records in a whether the instance fails significantly more than the service's
+// other instances. It counts all requests since the failures began.
+func (a *assessment) compareWithPeers(c *Params, s *State) {
 	e := s.Outcomes.Episode
 	enough := s.Outcomes.Last-e.Start >= windowSeconds && e.Results >= uint64(c.MinRequestVolume/lowTrafficDivisor)
 	var discount uint64
@@ -111,8 +111,8 @@ func (s *State) probeRefusalsJustifyEjection() bool {
 	return !s.probesOverruled() || s.Outcomes.LastRefusal != 0 && s.Outcomes.LastRefusal >= s.Probes.Refused-windowSeconds || s.trafficStoppedAfterFailure()
 }
 
-// trafficStoppedAfterFailure reports whether client requests failed and then stopped by the time
-// probes were refused. This suggests that the port is closed to clients too.
+// trafficStoppedAfterFailure reports whether clients seem to have given up on the instance, which
+// suggests a closed port. Their last requests failed, and none followed once probes were refused.
 func (s *State) trafficStoppedAfterFailure() bool {
 	o, p := &s.Outcomes, &s.Probes
 	// The error rate misses this case, because the last second of traffic also contains successes.
@@ -124,15 +124,14 @@ func (s *State) trafficStoppedAfterFailure() bool {
 func (a *assessment) failingWithoutProbes(c *Params, s *State, now int64) bool {
 	probesStopped := c.outcomesCanEject() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.LeaderSince) > int64(c.StaleAfter)
 	suspected := s.Probes.LastSuspect != 0 && now-s.Probes.LastSuspect <= int64(c.StaleAfter)
-	failing := a.recentRequests >= minConfirmingResults && a.errorRate >= c.ErrorRateThreshold && a.excessRate >= c.OutlierMargin && a.significant
+	failing := a.recentRequests >= minConfirmingRequests && a.errorRate >= c.ErrorRateThreshold && a.excessRate >= c.OutlierMargin && a.significant
 	return c.Profile.Probe && (probesStopped || suspected) && !a.outcomesStale && failing && a.corroborated && a.quorum &&
 		s.Outcomes.LastFailure == s.Outcomes.Last
 }
 
-// outcomesConfirmFailure reports whether enough requests fail to confirm that failing probes are
-// right.
+// outcomesConfirmFailure reports whether enough requests fail to confirm the failing probes.
 func (a *assessment) outcomesConfirmFailure(c *Params) bool {
-	return !a.outcomesStale && a.recentRequests >= minConfirmingResults && a.errorRate >= c.DegradedThreshold && a.quorum && (!a.hasPeerRate || a.excessRate >= c.OutlierMargin/2)
+	return !a.outcomesStale && a.recentRequests >= minConfirmingRequests && a.errorRate >= c.DegradedThreshold && a.quorum && (!a.hasPeerRate || a.excessRate >= c.OutlierMargin/2)
 }
 
 // probesConfirmFailure reports whether the probe failure rate is over half of ProbeFailureThreshold.
@@ -159,8 +158,8 @@ func (p *ProbeState) isCurrent(c *Params, probe LatestProbe) bool {
 	return probe.At != 0 && p.Last-probe.At <= 2*int64(c.ProbeInterval)
 }
 
-// minConfirmingResults is the fewest requests that can confirm a failure that probes only suggest.
-const minConfirmingResults = 5
+// minConfirmingRequests is how many recent requests are needed to confirm a suspected failure.
+const minConfirmingRequests = 5
 
 // lastProbesPassed reports whether there are active probers and the latest probe of each succeeded.
 func (a *assessment) lastProbesPassed(s *State) bool {

@@ -8,15 +8,15 @@ type EjectionBlocker string
 // Reasons for not ejecting an instance whose requests fail, in the order checked. Each is a metric
 // label.
 const (
-	NotBlocked     EjectionBlocker = ""
-	BelowThreshold EjectionBlocker = "below-threshold"
-	PeersFailToo   EjectionBlocker = "peers-fail-too"
-	TooFewResults  EjectionBlocker = "too-few-results"
-	NoPeers        EjectionBlocker = "no-peers"
-	NotSignificant EjectionBlocker = "not-significant"
-	SingleWorkload EjectionBlocker = "single-workload"
-	FewReporters   EjectionBlocker = "few-reporters"
-	ProbesRequired EjectionBlocker = "probes-required"
+	NotBlocked         EjectionBlocker = ""
+	BelowThreshold     EjectionBlocker = "below-threshold"
+	PeersFailToo       EjectionBlocker = "peers-fail-too"
+	TooFewResults      EjectionBlocker = "too-few-results"
+	NoPeers            EjectionBlocker = "no-peers"        // no other instance to compare with
+	NotSignificant     EjectionBlocker = "not-significant" // the extra failures could be chance
+	SingleClient       EjectionBlocker = "single-workload" // only one client identity reports failures
+	FewClientsAffected EjectionBlocker = "few-reporters"   // under a quarter of the clients see failures
+	ProbesRequired     EjectionBlocker = "probes-required" // the health contract requires failing probes too
 )
 
 // ejectionBlocker returns the first reason not to eject the instance for failed requests, if any.
@@ -34,9 +34,9 @@ func (a *assessment) ejectionBlocker(c *Params) EjectionBlocker {
 	case !a.significant:
 		return NotSignificant
 	case !a.corroborated && !a.probesConfirmFailure(c):
-		return SingleWorkload
+		return SingleClient
 	case !a.quorum:
-		return FewReporters
+		return FewClientsAffected
 	case !c.outcomesCanEject() && !a.probesConfirmFailure(c):
 		return ProbesRequired
 	}
@@ -63,18 +63,18 @@ func (b EjectionBlocker) describe(c *Params, a *assessment) string {
 	case NotBlocked:
 		return ""
 	case BelowThreshold:
-		reason = "ejection needs a sustained " + formatPercent(c.ErrorRateThreshold)
+		reason = "ejection requires " + formatPercent(c.ErrorRateThreshold) + " (errorRateThreshold), both on average and in the last few seconds"
 	case TooFewResults:
-		reason = "there are too few results so far"
+		reason = "there are too few recent requests to be sure"
 	case NoPeers:
-		reason = "no other instance has results to compare with"
+		reason = "no other instance has recent requests to compare with"
 	case PeersFailToo:
 		reason = formatPercent(a.peerErrorRate) + " fail on the other instances too"
 	case NotSignificant:
 		reason = "the difference from the other instances could still be chance"
-	case SingleWorkload:
+	case SingleClient:
 		reason = "only one client identity reports this; a gateway, a second identity or probes must confirm it"
-	case FewReporters:
+	case FewClientsAffected:
 		reason = "fewer than a quarter of the clients are affected"
 	case ProbesRequired:
 		reason = "the health contract requires failing probes too (minWeightOnErrors)"

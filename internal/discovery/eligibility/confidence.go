@@ -1,15 +1,15 @@
 package eligibility
 
-// Confidence describes how much evidence supports a verdict.
-type Confidence struct {
+// Freshness describes how recent an instance's health signals are.
+type Freshness struct {
 	// Fresh lists the enabled health signals that have recent samples.
-	Fresh Profile
+	Fresh SignalSet
 	// Age is the age of the newest sample in seconds, or negative if there is none.
 	Age int64
 }
 
-// Confidence returns how recent the instance's health signals are. It does not affect the verdict.
-func (s *State) Confidence(c *Params, now int64) Confidence {
+// Freshness returns how recent the instance's health signals are. It does not affect the verdict.
+func (s *State) Freshness(c *Params, now int64) Freshness {
 	a, p := s.assess(c, now), c.Profile
 	last := int64(0)
 	for _, x := range []struct {
@@ -20,7 +20,7 @@ func (s *State) Confidence(c *Params, now int64) Confidence {
 			last = max(last, x.at)
 		}
 	}
-	out := Confidence{Fresh: Profile{Probe: p.Probe && !a.probesStale, Self: p.Self && !a.selfStale, Outcomes: p.Outcomes && !a.outcomesStale}, Age: -1}
+	out := Freshness{Fresh: SignalSet{Probe: p.Probe && !a.probesStale, Self: p.Self && !a.selfStale, Outcomes: p.Outcomes && !a.outcomesStale}, Age: -1}
 	if last != 0 {
 		out.Age = max(now-last, 0)
 	}
@@ -28,22 +28,22 @@ func (s *State) Confidence(c *Params, now int64) Confidence {
 }
 
 // ReceivedSignals returns the kinds of evidence that have ever arrived for the instance.
-func (s *State) ReceivedSignals() Profile {
-	return Profile{Probe: s.Probes.Last != 0 || s.Probes.LastSuspect != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
+func (s *State) ReceivedSignals() SignalSet {
+	return SignalSet{Probe: s.Probes.Last != 0 || s.Probes.LastSuspect != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
 }
 
-// With returns the health signals that are in either profile.
-func (p Profile) With(other Profile) Profile {
-	return Profile{Probe: p.Probe || other.Probe, Self: p.Self || other.Self, Outcomes: p.Outcomes || other.Outcomes}
+// With returns the health signals that are in either set.
+func (p SignalSet) With(other SignalSet) SignalSet {
+	return SignalSet{Probe: p.Probe || other.Probe, Self: p.Self || other.Self, Outcomes: p.Outcomes || other.Outcomes}
 }
 
 // Without returns the health signals in p that are not in excluded.
-func (p Profile) Without(excluded Profile) Profile {
-	return Profile{Probe: p.Probe && !excluded.Probe, Self: p.Self && !excluded.Self, Outcomes: p.Outcomes && !excluded.Outcomes}
+func (p SignalSet) Without(excluded SignalSet) SignalSet {
+	return SignalSet{Probe: p.Probe && !excluded.Probe, Self: p.Self && !excluded.Self, Outcomes: p.Outcomes && !excluded.Outcomes}
 }
 
 // SignalNames lists the kinds of evidence that p enables: any of "probes", "self" and "outcomes".
-func (p Profile) SignalNames() (out []string) {
+func (p SignalSet) SignalNames() (out []string) {
 	for _, x := range []struct {
 		has  bool
 		name string

@@ -12,16 +12,16 @@ func TestConfidence_FreshSignalsAndAge(t *testing.T) {
 	quiet := Evidence{Probes: []Probe{{Prober: 1}}}
 	for _, x := range []struct {
 		name    string
-		profile Profile
+		profile SignalSet
 		seen    []Evidence // one per tick, starting at 100
 		now     int64
-		want    Confidence
+		want    Freshness
 	}{
-		{"no evidence", c.Profile, nil, 100, Confidence{Age: -1}},
-		{"all fresh", c.Profile, []Evidence{all}, 103, Confidence{Fresh: c.Profile, Age: 3}},
-		{"only probes fresh", c.Profile, []Evidence{all, 30: quiet}, 132, Confidence{Fresh: Profile{Probe: true}, Age: 2}},
-		{"all stale", c.Profile, []Evidence{all}, 140, Confidence{Age: 40}},
-		{"undeclared signals are ignored", Profile{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Confidence{Fresh: Profile{Outcomes: true}, Age: 5}},
+		{"no evidence", c.Profile, nil, 100, Freshness{Age: -1}},
+		{"all fresh", c.Profile, []Evidence{all}, 103, Freshness{Fresh: c.Profile, Age: 3}},
+		{"only probes fresh", c.Profile, []Evidence{all, 30: quiet}, 132, Freshness{Fresh: SignalSet{Probe: true}, Age: 2}},
+		{"all stale", c.Profile, []Evidence{all}, 140, Freshness{Age: 40}},
+		{"undeclared signals are ignored", SignalSet{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Freshness{Fresh: SignalSet{Outcomes: true}, Age: 5}},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := c
@@ -30,7 +30,7 @@ func TestConfidence_FreshSignalsAndAge(t *testing.T) {
 			for i, e := range x.seen {
 				s.Advance(params, e, ForcedEjection{}, 100+int64(i))
 			}
-			if got := s.Confidence(params, x.now); got != x.want {
+			if got := s.Freshness(params, x.now); got != x.want {
 				t.Errorf("Confidence = %+v, want %+v", got, x.want)
 			}
 		})

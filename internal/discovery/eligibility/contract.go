@@ -23,8 +23,8 @@ type Dependency struct {
 	Shared *bool            `json:"shared,omitempty"` // whether all instances use the same one; default true
 }
 
-// Profile is a set of health signals: probes, instances' self-reports and request outcomes.
-type Profile struct {
+// SignalSet is a set of health signals: probes, instances' self-reports and request outcomes.
+type SignalSet struct {
 	Probe    bool `json:"probe"`
 	Self     bool `json:"self"`
 	Outcomes bool `json:"outcomes"`
@@ -39,7 +39,7 @@ type ProbeCheck struct {
 // Contract is a service's health contract: the thresholds that turn evidence into verdicts. See
 // [DefaultContract] for the default values.
 type Contract struct {
-	Profile Profile `json:"profile"` // the health signals to use
+	Profile SignalSet `json:"profile"` // the health signals to use
 	// Check specifies the probe. If nil, probers request the service's readiness path, or open a TCP
 	// connection if it has none.
 	Check *ProbeCheck `json:"check,omitempty"`
@@ -75,7 +75,7 @@ type Contract struct {
 // DefaultContract returns the health check settings for services that do not declare their own.
 func DefaultContract() Contract {
 	return Contract{
-		Profile:               Profile{Probe: true, Self: true, Outcomes: true},
+		Profile:               SignalSet{Probe: true, Self: true, Outcomes: true},
 		ProbeInterval:         5,
 		HalfLife:              5,
 		ProbeFailureThreshold: 500, // two failed probe rounds after a perfect history

@@ -22,7 +22,7 @@ func TestValidate_RejectsUnsafeContract(t *testing.T) {
 		{"unknown effect", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db", Effect: "all"}} }, "informational, weight or unready"},
 		{"duplicate dependency", func(c *Contract) { c.Dependencies = []Dependency{{Name: "db"}, {Name: "db"}} }, "duplicated"},
 		{"dependencies without a self-report", func(c *Contract) { c.Profile.Self = false; c.Dependencies = []Dependency{{Name: "db"}} }, "enable self"},
-		{"no signal", func(c *Contract) { c.Profile = Profile{} }, "no signal"},
+		{"no signal", func(c *Contract) { c.Profile = SignalSet{} }, "no signal"},
 		{"half-life too long", func(c *Contract) { c.HalfLife = 20 }, "would be delayed"},
 		{"probe interval too long", func(c *Contract) { c.ProbeInterval = 30 }, "probeInterval"},
 		{"recovery threshold too high", func(c *Contract) { c.RecoveryThreshold = 500 }, "prevent flapping"},

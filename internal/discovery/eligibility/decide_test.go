@@ -33,11 +33,11 @@ func drawEvidence(t *rapid.T) Evidence {
 		sketch := rapid.OneOf(rapid.Uint64Range(0, 7), rapid.Uint64())
 		e.Outcomes = []outcome.Outcomes{{
 			Span: rapid.Uint8().Draw(t, "span"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Compared: count.Draw(t, "compared"),
-			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.ClientSet(sketch.Draw(t, "reporters")), Failing: outcome.ClientSet(sketch.Draw(t, "failing")), Refused: outcome.ClientSet(sketch.Draw(t, "refusing")),
+			ExpectedMilliFailures: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.ClientSet(sketch.Draw(t, "reporters")), Failing: outcome.ClientSet(sketch.Draw(t, "failing")), Refused: outcome.ClientSet(sketch.Draw(t, "refusing")),
 			PeerResults: count.Draw(t, "peer results"), PeerFailed: count.Draw(t, "peer failures"),
 		}}
 		identity := rapid.SampledFrom([]string{"gateway/g", "service/a", "service/b"}).Draw(t, "source")
-		e.Outcomes[0].Sources = outcome.FailuresByClient{{Identity: identity, Sample: e.Outcomes[0].Sample()}}
+		e.Outcomes[0].TopFailingClients = outcome.FailuresByClient{{Identity: identity, Sample: e.Outcomes[0].Sample()}}
 	}
 	return e
 }
@@ -72,7 +72,7 @@ func drawHistory(t *rapid.T) (*Params, []tickInput) {
 	c := DefaultContract()
 	c.Ramp = rapid.SampledFrom([]int{0, 60, 120}).Draw(t, "ramp")
 	c.FailWhenStale = rapid.IntRange(0, 4).Draw(t, "failWhenStale") == 0
-	c.Profile = rapid.SampledFrom([]Profile{{true, true, true}, {true, false, true}, {false, false, true}, {false, true, true}, {true, false, false}}).Draw(t, "profile")
+	c.Profile = rapid.SampledFrom([]SignalSet{{true, true, true}, {true, false, true}, {false, false, true}, {false, true, true}, {true, false, false}}).Draw(t, "profile")
 	c.Dependencies = []Dependency{{Name: "db"}, {Name: "cache", Effect: EffectUnready, Shared: new(bool)}}
 	inputs, f := []tickInput{}, ForcedEjection{}
 	for range rapid.IntRange(1, 40).Draw(t, "ticks") {
@@ -234,7 +234,7 @@ func TestOutcomes_BatchedSuccessesWeighTheSame(t *testing.T) {
 
 func BenchmarkFold(b *testing.B) {
 	c, s, now := NewParams(DefaultContract()), State{RegisteredAt: 1}, int64(0)
-	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Failing: 1}}}
+	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, ExpectedMilliFailures: 1010, Reporters: 7, Failing: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
 		now++

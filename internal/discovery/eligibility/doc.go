@@ -10,5 +10,5 @@
 // failures ejected it. More than four such changes in ten minutes put it in quarantine.
 //
 // Each instance is evaluated independently: the failure rate of its peers arrives as part of its
-// evidence ([outcome.Outcomes.Expected]). The fraction guard is applied later, during view assembly.
+// evidence (see [outcome.Outcomes]). The fraction guard is applied later, during view assembly.
 package eligibility

@@ -12,8 +12,7 @@ type EjectionDelay struct{ Probes, Outcomes int }
 // NeverEjected is the [EjectionDelay] for a failure rate that is too low to eject an instance.
 const NeverEjected = 1 << 30
 
-// EjectionDelay returns how long it takes to eject a healthy instance that starts to fail at
-// failRate.
+// EjectionDelay returns the time to eject a healthy instance that starts to fail at failRate.
 func (c Contract) EjectionDelay(failRate Permille) EjectionDelay {
 	t := NewParams(c)
 	return EjectionDelay{Probes: t.secondsToEjectByProbes(failRate), Outcomes: t.secondsToEjectByOutcomes(failRate)}

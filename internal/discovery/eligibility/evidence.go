@@ -39,9 +39,9 @@ type SelfReport struct {
 // fault. That is assumed if callers in one zone or revision fail on all instances while others
 // succeed.
 type CallerFault struct {
-	Revision        bool   // whether Caller names a revision rather than a zone
-	Caller          string // comma-separated if there are several
-	Results, Failed uint32
+	Revision        bool   // true if Caller is a revision, false if it is a zone
+	Caller          string // name of the zone or revision; comma-separated if there are several
+	Results, Failed uint32 // numbers of total and failed requests
 }
 
 // Evidence is the health data that arrived for one instance in one tick.

@@ -12,8 +12,8 @@ type Explanation struct {
 	Reason    string          // the rule's description, with numbers
 	Signals   []string        // one line each for probes, self-reports and outcomes
 	Next      string          // what would change the verdict
-	Blocker   EjectionBlocker // why failing requests did not eject the instance, if so
-	SlowStart string          // progress of slow start, if the instance waits for nothing else
+	Blocker   EjectionBlocker // why the instance is not ejected despite failing requests; may be empty
+	SlowStart string          // slow start progress as text; may be empty
 	Summary   EvidenceSummary
 }
 
@@ -73,6 +73,7 @@ func (s *State) Explain(c *Params, now int64) Explanation {
 	return out
 }
 
+// describeRule returns the reason for the current verdict as text, with the relevant numbers.
 func (s *State) describeRule(c *Params, a *assessment, now int64) string {
 	switch s.Rule {
 	case FailingRequests, ElevatedErrors:
@@ -100,7 +101,11 @@ func (s *State) describeLastProbes(c *Params, now int64) (line string) {
 		if line != "" {
 			line += "; "
 		}
-		line += fmt.Sprintf("%s: %s %d s ago", c.proberName(x.Prober), x.Result, now-x.At)
+		result := x.Result.String()
+		if x.Result == Good {
+			result = "passed"
+		}
+		line += fmt.Sprintf("last probe from %s %s %d s ago", c.proberName(x.Prober), result, now-x.At)
 	}
 	return line
 }
@@ -108,19 +113,15 @@ func (s *State) describeLastProbes(c *Params, now int64) (line string) {
 func (s *State) describeProbes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Probe:
-		return "probes: disabled in the capability profile"
+		return "probes: disabled in the health contract"
 	case s.Probes.Last == 0 && s.Probes.LastSuspect == 0:
 		return "probes: none yet"
 	case s.Probes.LastSuspect == now || s.Probes.LastSuspect > s.Probes.Last:
 		return "probes: failing, but so are most of this prober's targets; waiting for confirmation by another prober or by requests"
 	case a.probesStale:
-		return fmt.Sprintf("probes: stale, last result %d s ago", now-s.Probes.Last)
+		return fmt.Sprintf("probes: no results for %d s", now-s.Probes.Last)
 	}
-	line := fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, now))
-	if c.Profile.Outcomes && !a.enoughTraffic && !a.usesFailureRun {
-		line += "; too few requests to confirm the probe results"
-	}
-	return line
+	return fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, now))
 }
 
 func (c *Params) proberName(prober uint32) string {
@@ -144,38 +145,38 @@ func (s *State) HasEnoughTraffic(c *Params, now int64) bool {
 func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Self:
-		return "self: disabled in the capability profile"
+		return "self-report: disabled in the health contract"
 	case s.Self.At == 0:
-		return "self: no report yet"
+		return "self-report: none yet"
 	case a.selfStale:
-		return fmt.Sprintf("self: stale, last report %d s ago", now-s.Self.At)
+		return fmt.Sprintf("self-report: none for %d s", now-s.Self.At)
 	case s.Self.Draining:
-		return "self: draining"
+		return "self-report: draining"
 	case !s.Self.Ready:
-		return "self: not ready"
+		return "self-report: not ready"
 	case s.Self.Worst > 0 && int(s.Self.WorstIndex) < len(c.Dependencies):
-		return fmt.Sprintf("self: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, formatPercent(s.Self.Worst))
+		return fmt.Sprintf("self-report: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, formatPercent(s.Self.Worst))
 	}
-	return "self: ready"
+	return "self-report: ready"
 }
 
 func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Outcomes:
-		return "outcomes: disabled in the capability profile"
+		return "requests: disabled in the health contract"
 	case s.Outcomes.Last == 0:
-		return "outcomes: none yet" + s.Outcomes.describeCallerFault(now)
+		return "requests: none reported yet" + s.Outcomes.describeCallerFault(now)
 	case a.outcomesStale:
-		return fmt.Sprintf("outcomes: stale, last result %d s ago", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
+		return fmt.Sprintf("requests: no results for %d s", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
 	}
 	requests := s.summarizeEvidence(a, now).Requests
-	line := fmt.Sprintf("outcomes: %s of about %d requests failed", formatPercent(a.errorRate), requests)
+	line := fmt.Sprintf("requests: %s of about %d requests failed", formatPercent(a.errorRate), requests)
 	switch requests {
 	case 0:
-		return fmt.Sprintf("outcomes: no recent requests; %s of earlier requests failed", formatPercent(a.errorRate)) +
+		return fmt.Sprintf("requests: none recently; %s of earlier requests failed", formatPercent(a.errorRate)) +
 			s.Outcomes.describeCallerFault(now)
 	case 1:
-		line = fmt.Sprintf("outcomes: 1 recent request, error rate %s", formatPercent(a.errorRate))
+		line = fmt.Sprintf("requests: 1 recent request, error rate %s", formatPercent(a.errorRate))
 	}
 	if a.hasPeerRate {
 		line += fmt.Sprintf(" (%s on the other instances)", formatPercent(a.peerErrorRate))
@@ -190,7 +191,7 @@ func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 		line += "; the other instances fail at a similar rate: check the release, shared dependencies and clients"
 	}
 	if !a.enoughTraffic && !a.usesFailureRun {
-		line += fmt.Sprintf("; too few requests to decide (%d needed)", c.MinRequestVolume)
+		line += fmt.Sprintf("; too few requests to assess health (%d needed)", c.MinRequestVolume)
 	}
 	return line + s.Outcomes.describeCallerFault(now)
 }
@@ -217,7 +218,7 @@ func (x CallerFault) Name() string {
 func (s *State) describeNextChange(c *Params, out *Explanation, now int64) string {
 	switch {
 	case s.Rule == Exited:
-		return "none: a restarted process registers as a new instance"
+		return "does not return to rotation: a restarted process registers as a new instance"
 	case s.Rule == LeaseExpired:
 		return "returns when its lease is renewed" + s.Saved.describeReturnCondition() +
 			"; is deregistered if its port refuses connections"
@@ -236,10 +237,10 @@ func (s *State) describeNextChange(c *Params, out *Explanation, now int64) strin
 		return "is reevaluated on the next probe, self-report or request result"
 	case !s.SlowStartDone(c):
 		out.SlowStart = fmt.Sprintf("at %s of full weight, step %d of %d", formatPercent(s.SlowStartWeight(c)), s.Step+1, len(c.steps))
-		return "ramping up: " + out.SlowStart
+		return "slow start: " + out.SlowStart
 	}
-	line := fmt.Sprintf("is ejected if over %s of probes fail, or if %s of requests fail and that is %s above the other instances",
-		formatPercent(c.ProbeFailureThreshold), formatPercent(c.ErrorRateThreshold), formatPercent(c.OutlierMargin))
+	line := fmt.Sprintf("is ejected if over %s of probes fail, or if %s of requests fail and that is %g percentage points above the other instances",
+		formatPercent(c.ProbeFailureThreshold), formatPercent(c.ErrorRateThreshold), float64(c.OutlierMargin)/10)
 	if !c.probesCanEject() || !c.outcomesCanEject() {
 		line += "; the health contract requires failing " + map[bool]string{true: "requests", false: "probes"}[c.outcomesCanEject()] + " for any ejection"
 	}

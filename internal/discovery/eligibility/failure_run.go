@@ -28,8 +28,8 @@ const (
 	corroborationZScore = 4
 )
 
-// extend returns a copy of the run with outcomes added. It returns nil if the instance does not fail
-// more than the other instances. The receiver may be nil.
+// extend returns a copy of e, which may be nil, with new request counts added. outcomes also carries
+// the other instances' counts. The result is nil unless this instance fails more than they do.
 func (e *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, now int64) *FailureRun {
 	if e == nil && outcomes.Failed == 0 {
 		return nil
@@ -47,7 +47,7 @@ func (e *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, now int64) *F
 	if failureRate(next.Sample) < max(c.RecoveryThreshold, next.baseline(next.Sample)+c.OutlierMargin/2) {
 		return nil
 	}
-	next.Sources = next.Sources.Merge(outcomes.Sources)
+	next.Sources = next.Sources.Merge(outcomes.TopFailingClients)
 	return new(next)
 }
 
@@ -66,7 +66,7 @@ func (e *FailureRun) baseline(sample outcome.Sample) Permille {
 	rate := ratio(decayedCount(e.PeerFailed), decayedCount(e.PeerResults)) // known at any traffic level
 	// The peers' rate for the same clients and seconds accounts for faulty clients and shared outages.
 	if 2*sample.Compared >= sample.Results {
-		rate = max(rate, ratio(decayedCount(sample.Expected), decayedCount(sample.Compared*1000)))
+		rate = max(rate, ratio(decayedCount(sample.ExpectedMilliFailures), decayedCount(sample.Compared*1000)))
 	}
 	return rate
 }

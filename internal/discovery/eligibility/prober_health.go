@@ -1,9 +1,9 @@
 package eligibility
 
-// ProberHealth tracks one prober's results over the last interval. If most of its targets fail at
-// once, the prober itself is probably broken or partitioned.
+// ProberHealth tracks one prober's latest results. If most of its targets fail at once, the prober
+// itself is probably broken or partitioned.
 type ProberHealth struct {
-	interval int64                   // seconds
+	interval int64                   // probe interval in seconds; older results expire
 	latest   map[uint32]targetResult // keyed by numeric instance ID
 	failed   int                     // failures in latest
 	prunedAt int64                   // tick at which expired results were last removed
@@ -46,14 +46,14 @@ func (w *ProberHealth) Suspect(now int64) bool {
 	return total >= minSuspectTargets && 2*failed > total
 }
 
-// Counts returns the number of failed and total targets probed within the interval.
-func (w *ProberHealth) Counts(now int64) (failed, total int) {
-	if now == w.prunedAt {
+// Counts returns the numbers of failed and total targets in the probe interval that ends at nowTick.
+func (w *ProberHealth) Counts(nowTick int64) (failed, total int) {
+	if nowTick == w.prunedAt {
 		return w.failed, len(w.latest)
 	}
-	w.prunedAt = now
+	w.prunedAt = nowTick
 	for i, g := range w.latest {
-		if now-g.at > w.interval {
+		if nowTick-g.at > w.interval {
 			if g.failed {
 				w.failed--
 			}

@@ -32,8 +32,7 @@ func (s *State) advanceSlowStart(c *Params, a *assessment, now int64) bool {
 	return true
 }
 
-// SlowStartWeight returns the fraction of its weight that the instance has at its current slow start step.
-// It is ignored if all instances are still in slow start.
+// SlowStartWeight returns the fraction of full weight that slow start currently allows the instance.
 func (s *State) SlowStartWeight(c *Params) Permille { return c.steps[min(int(s.Step), len(c.steps)-1)] }
 
 // SlowStartDone reports whether the instance has finished slow start, the gradual rise to full weight.

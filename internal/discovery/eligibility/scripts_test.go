@@ -228,12 +228,12 @@ func parseRequests(e *Evidence, fields []string) error {
 	o.Reporters, o.Failing, o.Refused = first(reporters), first(failing), first(refused)
 	if !noPeers {
 		o.Compared = o.OK + o.Failed
-		o.Expected = uint64(o.Compared) * uint64(peerErrors) * 10
+		o.ExpectedMilliFailures = uint64(o.Compared) * uint64(peerErrors) * 10
 		o.PeerResults, o.PeerFailed = 100*o.Compared, uint32(peerErrors)*o.Compared
 	}
 	for i := range failing { // the failures are divided evenly
 		n := (uint64(o.Failed) + uint64(i)) / uint64(failing)
-		o.Sources = o.Sources.Merge(outcome.FailuresByClient{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
+		o.TopFailingClients = o.TopFailingClients.Merge(outcome.FailuresByClient{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
 	}
 	e.Outcomes = append(e.Outcomes, *o)
 	return nil
@@ -281,7 +281,7 @@ func (s *script) parseContract(fields []string) error {
 		case "fail-when-stale":
 			s.contract.FailWhenStale = n == 1
 		case "profile":
-			s.contract.Profile = Profile{Probe: strings.Contains(v, "probe"), Self: strings.Contains(v, "self"), Outcomes: strings.Contains(v, "outcomes")}
+			s.contract.Profile = SignalSet{Probe: strings.Contains(v, "probe"), Self: strings.Contains(v, "self"), Outcomes: strings.Contains(v, "outcomes")}
 		case "dependency":
 			name, effect, _ := strings.Cut(v, ":")
 			d := Dependency{Name: name, Effect: DependencyEffect(effect)}

@@ -12,10 +12,10 @@ type State struct {
 	EvaluatedAt  int64
 
 	Verdict Verdict
-	Rule    Rule
-	Weight  Permille // before the reduction for slow start
-	Ready   bool     // has been in rotation at least once; never reset
-	Step    uint8    // current slow start step
+	Rule    Rule     // the reason for Verdict
+	Weight  Permille // routing weight, before the reduction for slow start
+	Ready   bool     // set permanently when the instance first enters rotation
+	Step    uint8    // index of the current slow start weight
 	Saved   Decision // verdict to restore when a lease expiry or manual ejection ends
 	Since   int64    // last change of verdict or rule
 
@@ -31,7 +31,7 @@ type State struct {
 	HalfOpenOK    uint32 `json:",omitempty"` // successes in the latest half-open test, up to halfOpenSuccesses
 
 	Flaps      [flapLimit]int64 // when health last moved the instance in or out of rotation, oldest first
-	Quarantine Quarantine
+	Quarantine Quarantine       // keeps the instance out of rotation after too many Flaps
 }
 
 // Decision is a verdict and the rule that produced it.
@@ -45,7 +45,7 @@ type ProbeState struct {
 	Total, Failed decayedCount   // numbers of probes; older ones weigh less
 	At            int64          // tick up to which the counts have been decayed
 	Last          int64          // tick of the newest probe in Total
-	Slots         [2]LatestProbe // one for each of the instance's two probers
+	Slots         [2]LatestProbe // latest result from each of the instance's two probers
 	Refused       int64          // tick since which the port is considered closed, or 0
 	LastSuspect   int64          // tick of the last failure that was ignored because its prober seems faulty
 }
@@ -64,7 +64,7 @@ type SelfReportState struct {
 	Worst           Permille // how degraded the worst dependency is, of those with EffectWeight
 	WorstIndex      uint8    // that dependency's index in Contract.Dependencies
 	Down            bool     // a required dependency is down
-	At              int64    // tick up to which the counts have been decayed    // tick of the report, or 0 if there is none
+	At              int64    // tick of the report, or 0 if there is none
 }
 
 // OutcomeState aggregates an instance's request outcomes. Peers are the service's other instances.
@@ -79,11 +79,14 @@ type OutcomeState struct {
 	LastRefusal     int64        // tick of the last refused connection
 	LastHealthy     int64        // last tick with enough traffic and few errors; a high error rate clears it
 
-	// Index 0 covers the ten-second window that contains At, and index 1 the window before.
-	Count, Unanswered            [2]uint32            // requests: all, and those without a response
-	Reporters, Failing, Refusing [2]outcome.ClientSet // clients: all, failing more here than on peers, refused
+	// The arrays cover two ten-second windows: index 0 is the latest, and index 1 the one before.
+	Count      [2]uint32            // number of requests
+	Unanswered [2]uint32            // number of requests that got no response
+	Reporters  [2]outcome.ClientSet // clients that reported outcomes
+	Failing    [2]outcome.ClientSet // clients that see more failures here than on peers
+	Refusing   [2]outcome.ClientSet // clients whose connections were refused
 
-	Episode        *FailureRun              `json:",omitempty"` // nil unless the instance fails more than its peers
+	Episode        *FailureRun              `json:",omitempty"` // request counts since it began to fail more than its peers, or nil
 	RefusalSources outcome.FailuresByClient `json:",omitempty"` // client identities that reported failures while connections were refused
 
 	CallerFault *LastCallerFault `json:",omitempty"` // latest failures blamed on the callers, or nil; immutable
@@ -217,7 +220,7 @@ func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
 	o.Results += c.decay.applyToBatch(decayedCount(x.OK+x.Failed)*oneSample, span)
 	o.Failed += c.decay.applyToBatch(decayedCount(x.Failed)*oneSample, span)
 	o.Compared += c.decay.applyToBatch(decayedCount(x.Compared)*oneSample, span)
-	o.Expected += c.decay.applyToBatch(decayedCount(x.Expected)*oneSample/1000, span)
+	o.Expected += c.decay.applyToBatch(decayedCount(x.ExpectedMilliFailures)*oneSample/1000, span)
 	o.Count[0] += x.OK + x.Failed
 	o.Unanswered[0] += min(x.Unanswered, x.Failed)
 	o.Reporters[0] |= x.Reporters
@@ -230,7 +233,7 @@ func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
 		if now-o.LastRefusal > 2*windowSeconds {
 			o.RefusalSources = nil
 		}
-		o.LastRefusal, o.RefusalSources = now, o.RefusalSources.Merge(x.Sources)
+		o.LastRefusal, o.RefusalSources = now, o.RefusalSources.Merge(x.TopFailingClients)
 	}
 	switch {
 	case ratio(o.Failed, o.Results) >= c.DegradedThreshold:
@@ -287,16 +290,16 @@ func clampCounts(x outcome.Outcomes) outcome.Outcomes {
 	const limit = 1 << 24
 	x.OK, x.Failed = min(x.OK, limit), min(x.Failed, limit)
 	x.Compared = min(x.Compared, x.OK+x.Failed)
-	x.Expected = min(x.Expected, uint64(x.Compared)*1000)
+	x.ExpectedMilliFailures = min(x.ExpectedMilliFailures, uint64(x.Compared)*1000)
 	if x.Failed == 0 {
 		x.Failing, x.Refused = 0, 0
 	}
 	return x
 }
 
-// PortEvidence reports whether probers or clients recently reached the instance, and whether they
-// were recently refused. Both can be true when their network paths differ.
-func (s *State) PortEvidence(now int64) (reached, refused bool) {
+// RecentConnections reports whether probers or clients recently reached the instance, and whether
+// they were recently refused. Both can be true when their network paths differ.
+func (s *State) RecentConnections(now int64) (reached, refused bool) {
 	recent := func(tick int64) bool { return tick != 0 && now-tick <= 2*windowSeconds }
 	p, o := &s.Probes, &s.Outcomes
 	reached = recent(o.Last) && o.Last > o.LastRefusal && ratio(o.Failed, o.Results) < 500

@@ -164,9 +164,9 @@ func TestAlerts_ClientsFailing(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		callers := map[string]*ClientReporter{}
+		callers := map[string]*ClientReceiver{}
 		for _, zone := range []string{"a", "b", "c"} {
-			callers[zone] = l.NewClientReporter("caller/" + zone)
+			callers[zone] = l.NewClientReceiver("caller/" + zone)
 			callers[zone].SetCaller(outcome.Caller{Zone: zone, Revision: "shop-00001"})
 		}
 		number := uint64(0)

@@ -18,16 +18,16 @@ type ejectionLatencyTracker struct {
 	histogram *prometheus.HistogramVec // nil disables measurement
 
 	// The fields below are guarded by leaderState.mu.
-	failing     map[uint32]failureSpan // current run of failures, by numeric instance ID
-	unpublished map[string][]ejection  // by service
+	failing     map[uint32]failureSpan           // current run of failures, by numeric instance ID
+	unpublished map[string][]unpublishedEjection // by service
 }
 
 // failureSpan holds the times of the first and last failure in an instance's current run of failures.
 type failureSpan struct{ first, last time.Time }
 
-type ejection struct {
-	at   time.Time
-	path string // metric label: "hard" for refused connections, otherwise "soft"
+type unpublishedEjection struct {
+	ejectedAt   time.Time
+	failureKind string // metric label: "hard" for refused connections, otherwise "soft"
 }
 
 func newEjectionLatencyHistogram(metrics *prometheus.Registry) *prometheus.HistogramVec {
@@ -68,14 +68,14 @@ func (d *ejectionLatencyTracker) recordEjection(service string, numericID uint32
 		path = "hard"
 	}
 	d.histogram.WithLabelValues(service, path, "verdict").Observe(now.Sub(b.first).Seconds())
-	d.unpublished[service] = append(d.unpublished[service], ejection{now, path})
+	d.unpublished[service] = append(d.unpublished[service], unpublishedEjection{now, path})
 }
 
 // recordPublished measures how long a service's ejections took to publish, if its view changed.
 func (d *ejectionLatencyTracker) recordPublished(service string, changed bool, now time.Time) {
 	for _, x := range d.unpublished[service] {
 		if changed { // otherwise the fraction guard kept the instance in rotation
-			d.histogram.WithLabelValues(service, x.path, "published").Observe(now.Sub(x.at).Seconds())
+			d.histogram.WithLabelValues(service, x.failureKind, "published").Observe(now.Sub(x.ejectedAt).Seconds())
 		}
 	}
 	delete(d.unpublished, service)

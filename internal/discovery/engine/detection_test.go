@@ -11,7 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// ejectionLatency returns the detection histogram's count and sum for service s.
+// detectionLatency returns the detection histogram's count and sum for service s.
 func (r *fixture) detectionLatency(path, stage string) (count uint64, sum float64) {
 	r.t.Helper()
 	all, err := r.promRegistry.Gather()
@@ -87,7 +87,7 @@ func TestDetection_MeasuresFailuresReportedThroughRelay(t *testing.T) {
 		r.hosts.run(3)
 		l := r.startLeader()
 		defer l.stop()
-		relay, gateway := l.NewRelayReporter(), outcome.NewStream("gateway/1")
+		relay, gateway := l.NewRelayReceiver(), outcome.NewStream("gateway/1")
 		merger := outcome.NewMerger(func(string) (string, bool) { return "s", true })
 		for n := range uint64(30) {
 			time.Sleep(time.Second)

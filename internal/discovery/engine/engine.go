@@ -238,7 +238,7 @@ type InstanceStatus struct {
 	// SignalWarnings describes health signals that are enabled but not received, or vice versa.
 	SignalWarnings []string
 	// EnabledSignals comes from the service's health contract.
-	EnabledSignals eligibility.Profile
+	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
 	PublishedWeight int
 	// RequestStats summarizes the instance's recent requests.
@@ -262,7 +262,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 	out := make([]InstanceStatus, len(all))
 	for i, s := range all {
 		out[i] = InstanceStatus{InstanceStatus: s, ChangedAt: t.records.ChangedAt(name, s.ID), SelfReports: selfReports[s.ID], SignalWarnings: findings, EnabledSignals: declared}
-		out[i].RequestStats = t.ingest.RecentStats(s.Handle)
+		out[i].RequestStats = t.ingest.RecentStats(s.NumericID)
 		if published == nil {
 			continue
 		}
@@ -298,7 +298,7 @@ func explainSkippedSlowStart(statuses []InstanceStatus, published *view.Service)
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			reason = "too few instances in its zone are healthy"
 		}
-		s.Explanation.Next = fmt.Sprintf("ramping up: at full weight because %s (slow start would put it %s)", reason, s.Explanation.SlowStart)
+		s.Explanation.Next = fmt.Sprintf("slow start skipped: at full weight because %s (otherwise %s)", reason, s.Explanation.SlowStart)
 	}
 }
 
@@ -351,7 +351,7 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 	if !known || row.Service != service {
 		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
-	s, ok := t.eval.Status(row.Handle)
+	s, ok := t.eval.Status(row.NumericID)
 	switch {
 	case !ok:
 		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}

@@ -70,7 +70,7 @@ func TestHistory_RecordsTransitionsWithEvidence(t *testing.T) {
 func (l *runningEngine) comparableStatuses() (out []InstanceStatus) {
 	all, _ := l.InstanceStatuses("s")
 	for _, s := range all {
-		s.Instance = registry.Instance{ID: s.ID, Handle: s.Handle, EverReady: s.EverReady}
+		s.Instance = registry.Instance{ID: s.ID, NumericID: s.NumericID, EverReady: s.EverReady}
 		s.SignalWarnings = nil
 		out = append(out, s)
 	}
@@ -215,12 +215,12 @@ func TestContract_AppliesOnNextTick(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		c := eligibility.DefaultContract()
-		c.Profile = eligibility.Profile{Outcomes: true}
+		c.Profile = eligibility.SignalSet{Outcomes: true}
 		r.setContract(c)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		all, _ := l.InstanceStatuses("s")
-		if got := all[0].Explanation.Signals[1]; got != "self: disabled in the capability profile" {
+		if got := all[0].Explanation.Signals[1]; got != "self-report: disabled in the health contract" {
 			t.Errorf("unexpected self-report signal %q", got)
 		}
 		if v := l.View("s"); !v.Endpoints[0].HealthUnknown {
@@ -267,7 +267,7 @@ func TestInstanceStatuses_IncludeStatsAndEvidence(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		timing := &outcome.Timing{BusyMicros: 500, Latency: outcome.Histogram{9*32 + 2}}
-		l.NewClientReporter("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
+		l.NewClientReceiver("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
 		time.Sleep(time.Second)
 		all, _ := l.InstanceStatuses("s")
 		if len(all) != 1 {

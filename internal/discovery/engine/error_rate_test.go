@@ -17,7 +17,7 @@ func TestAlerts_HighErrorRate(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := l.NewClientReporter("gateway/g")
+		c := l.NewClientReceiver("gateway/g")
 		number := uint64(0)
 		seconds := func(n int, failing ...string) {
 			for range n {
@@ -83,7 +83,7 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := l.NewClientReporter("gateway/g")
+		c := l.NewClientReceiver("gateway/g")
 		for number := range uint64(20) {
 			c.Submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
 			time.Sleep(time.Second)

@@ -48,7 +48,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 				for _, id := range ids {
 					successes = append(successes, outcome.Observation{Instance: id, OK: 5})
 				}
-				reporter := l.NewClientReporter("gateway/1")
+				reporter := l.NewClientReceiver("gateway/1")
 				var client *viewcache.Entry
 				for round := range uint64(15) {
 					if l.View("m") != nil { // a service without instances is eventually forgotten

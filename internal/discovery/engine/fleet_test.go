@@ -181,7 +181,7 @@ func (p *pipe) queueUpdate() {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.AssignmentVersion, Full: n.Full, Dropped: n.RemovedTargets}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
-				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
+				Instance: t.NumericID, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
 				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
 			})
 		}

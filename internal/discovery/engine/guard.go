@@ -124,7 +124,7 @@ func (gt *fractionGuardTracker) setZones(service string, zones []guardedZone) {
 	switch stored {
 	case gt.services[service].storedJSON:
 	case "":
-		gt.records.StageWrite(deleteWrite(key))
+		gt.records.StageWrite(newStoreDelete(key))
 	default:
 		gt.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: []byte(stored)})
 	}
@@ -152,7 +152,7 @@ func (gt *fractionGuardTracker) restore(docs []store.Document) {
 // including an audit record. It returns the affected zones.
 func (gt *fractionGuardTracker) recordDecision(service string, d EjectionDecision) (decided []FractionGuardStatus, err error) {
 	if mode := gt.policy(service).Guard.Mode; mode != assemble.HoldForOperator {
-		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "no decision is needed: the fraction guard of service %s is in mode %s", service, cmp.Or(mode, assemble.ServeAll))
+		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+service+" -f FILE", "nothing to approve: service %s has guard.mode %s, which never waits for approval to eject instances", service, cmp.Or(mode, assemble.ServeAll))
 	}
 	var zones []guardedZone
 	var changes []history.FieldChange
@@ -180,7 +180,7 @@ func (e *Engine) FractionGuards(service string) (out []FractionGuardStatus) {
 	return out
 }
 
-const decisionWriteTimeout = 5 * time.Second
+const ejectionApprovalWriteTimeout = 5 * time.Second
 
 // DecideEjections accepts or declines the ejections that the fraction guard holds for approval, and
 // returns the affected zones. If storing the decision times out, it still takes effect, with an
@@ -197,7 +197,7 @@ func (e *Engine) DecideEjections(ctx context.Context, service string, d Ejection
 		return nil, err
 	}
 	if written, queued := t.records.Queue(nil); queued {
-		ctx, cancel := context.WithTimeout(ctx, decisionWriteTimeout)
+		ctx, cancel := context.WithTimeout(ctx, ejectionApprovalWriteTimeout)
 		defer cancel()
 		select {
 		case <-written:

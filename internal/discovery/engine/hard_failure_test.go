@@ -30,7 +30,7 @@ func (r *fixture) newProber(l *runningEngine, name string) *fakeProber {
 // reportAll submits the same result for every target that is not in except.
 func (w *fakeProber) reportAll(all eligibility.ProbeResult, except map[string]eligibility.ProbeResult) {
 	for _, x := range w.s.NextUpdate().Targets {
-		w.targets[x.ID] = x.Handle
+		w.targets[x.ID] = x.NumericID
 	}
 	var results []scheduler.ProbeResult
 	for id, h := range w.targets {
@@ -98,7 +98,7 @@ func TestHardFailure_TwoCallersEjectUrgently(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
-		a, b := l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")
+		a, b := l.NewClientReceiver("gateway/a"), l.NewClientReceiver("gateway/b")
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
 		a.Submit(1, seen)
 		b.Submit(1, seen)
@@ -116,8 +116,8 @@ func TestHardFailure_MidTickVerdictSurvivesFailover(t *testing.T) {
 		first := r.startLeader()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
-		first.NewClientReporter("gateway/a").Submit(1, seen)
-		first.NewClientReporter("gateway/b").Submit(1, seen)
+		first.NewClientReceiver("gateway/a").Submit(1, seen)
+		first.NewClientReceiver("gateway/b").Submit(1, seen)
 		time.Sleep(urgentPublishInterval)
 		synctest.Wait()
 		before := first.verdicts()
@@ -143,7 +143,7 @@ func TestHardFailure_BusyPortEjectedOnceSuccessesStop(t *testing.T) {
 			l := r.startLeader()
 			defer l.stop()
 			time.Sleep(2 * time.Second)
-			gateways, number := []*ClientReporter{l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")}, uint64(0)
+			gateways, number := []*ClientReceiver{l.NewClientReceiver("gateway/a"), l.NewClientReceiver("gateway/b")}, uint64(0)
 			second := func(i1 ...outcome.Observation) {
 				number++
 				for _, g := range gateways {

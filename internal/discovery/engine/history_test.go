@@ -53,7 +53,7 @@ func TestHistory_TrimmedOnlyAfterArchiving(t *testing.T) {
 			t.Fatalf("history was trimmed to %d transitions while the bucket was unavailable", retained)
 		}
 		if got := l.currentLeaderState().records.StoredCount(); got != retained {
-			t.Errorf("Stored = %d, want %d", got, retained)
+			t.Errorf("StoredCount = %d, want %d", got, retained)
 		}
 		r.bucket.setBroken(false)
 		r.replaceInstance(10)
@@ -180,7 +180,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		rows, versions := r.storedInstances()
-		if len(rows) != 2 || !rows[0].EverReady || rows[0].Handle == rows[1].Handle {
+		if len(rows) != 2 || !rows[0].EverReady || rows[0].NumericID == rows[1].NumericID {
 			t.Fatalf("instances = %+v, want two with distinct handles and EverReady set", rows)
 		}
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
@@ -216,7 +216,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 func TestFailover_FirstViewOmitsTerminatingInstance(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		c := eligibility.DefaultContract()
-		c.Profile = eligibility.Profile{Outcomes: true} // without self-reports, the verdict does not show draining
+		c.Profile = eligibility.SignalSet{Outcomes: true} // without self-reports, the verdict does not show draining
 		r.setContract(c)
 		r.hosts.run(2)
 		first := r.startLeader()
@@ -245,7 +245,7 @@ func (r *fixture) deleteAll(kinds ...string) {
 			r.t.Fatal(err)
 		}
 		for i, d := range docs {
-			if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint(kind, i), Writes: []store.Write{deleteWrite(d.Key)}}); err != nil {
+			if _, err := r.store.Apply(context.Background(), store.Transaction{ID: fmt.Sprint(kind, i), Writes: []store.Write{newStoreDelete(d.Key)}}); err != nil {
 				r.t.Fatal(err)
 			}
 		}
@@ -259,7 +259,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		var top uint32
-		first.inspect(func(x *leaderState) { top = x.reg.NextHandle() })
+		first.inspect(func(x *leaderState) { top = x.reg.NextNumericID() })
 		first.stop()
 		r.deleteAll(history.KindTransition, history.KindInstance)
 		r.bucket.mu.Lock()
@@ -272,8 +272,8 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 		synctest.Wait()
 		second.inspect(func(x *leaderState) {
 			for _, row := range x.reg.ByService("s") {
-				if row.Handle < top {
-					t.Errorf("%s reuses handle %d", row.ID, row.Handle)
+				if row.NumericID < top {
+					t.Errorf("%s reuses handle %d", row.ID, row.NumericID)
 				}
 			}
 		})
@@ -314,7 +314,7 @@ func TestHandles_ReservedAhead(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		l.inspect(func(x *leaderState) { // simulate heavy churn
-			x.reg.Put(registry.Instance{ID: "far", Service: "s", Handle: idBlockSize/2 + 100, Source: registry.Host})
+			x.reg.Put(registry.Instance{ID: "far", Service: "s", NumericID: idBlockSize/2 + 100, Source: registry.Host})
 			x.reg.Remove("far")
 		})
 		time.Sleep((cleanupInterval + 2) * time.Second)
@@ -328,7 +328,7 @@ func TestHandles_ReservedAhead(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.inspect(func(x *leaderState) {
-			if next := x.reg.NextHandle(); h.Next < next+idBlockSize/2 {
+			if next := x.reg.NextNumericID(); h.Next < next+idBlockSize/2 {
 				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.Next)
 			}
 		})

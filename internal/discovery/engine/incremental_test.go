@@ -161,10 +161,10 @@ func (c *churn) run(ticks int) {
 			}
 			update := s.NextUpdate()
 			for _, x := range update.Targets {
-				received[x.Handle] = x
+				received[x.NumericID] = x
 			}
-			for _, handle := range update.RemovedTargets {
-				delete(received, handle)
+			for _, numericID := range update.RemovedTargets {
+				delete(received, numericID)
 			}
 		}
 	}
@@ -210,8 +210,8 @@ func (c *churn) checkAssignment() {
 				if probers := picks[row.ID].Probers; slices.Contains(probers, c.names[s]) {
 					x := t.probes.Target(row.ID)
 					ids = append(ids, row.ID)
-					want[row.Handle] = scheduler.ProbeTarget{
-						Handle: row.Handle, ID: row.ID, Address: row.Address,
+					want[row.NumericID] = scheduler.ProbeTarget{
+						NumericID: row.NumericID, ID: row.ID, Address: row.Address,
 						Check: x.Check, Interval: x.Interval, SoleProber: len(probers) == 1,
 					}
 				}

@@ -33,8 +33,8 @@ func (t *leaderState) updateInstance(x registry.Instance) {
 
 func (t *leaderState) removeInstance(x registry.Instance) {
 	t.records.StageDelete(x.ID)
-	t.eval.RemoveInstance(x.Handle)
-	t.ingest.RemoveInstance(x.Handle)
+	t.eval.RemoveInstance(x.NumericID)
+	t.ingest.RemoveInstance(x.NumericID)
 	t.probes.Remove(x.ID)
 }
 
@@ -58,7 +58,8 @@ func (e *Engine) DiffSources() ([]inventory.ScopeStatus, []inventory.Difference,
 	return e.diffSources(false)
 }
 
-// diffSources implements [Engine.DiffSources]. useCache skips instance lists already known to match.
+// diffSources compares the registry with the instances that hosts and other sources report. It
+// returns each instance list's status, and the differences. useCache skips lists known to match.
 func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inventory.Difference, leading bool) {
 	t := e.currentLeaderState()
 	if t == nil {
@@ -80,7 +81,7 @@ func (t *leaderState) trackInstance(x registry.Instance) {
 // acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
 func (t *leaderState) acceptEvidenceFor(x registry.Instance) {
 	c := t.settings.effectiveContract(x.Service)
-	in := evidence.Instance{Handle: x.Handle, ID: x.ID, Service: x.Service, Profile: c.Profile}
+	in := evidence.Instance{NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile}
 	target := t.probes.Target(x.ID)
 	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
 	t.ingest.SetInstance(in)

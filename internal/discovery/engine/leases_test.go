@@ -255,7 +255,7 @@ func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 				t.Errorf("endpoint = %+v, want eligible with HealthUnknown", e)
 			}
 		}
-		callers := []*ClientReporter{l.NewClientReporter("gateway/1"), l.NewClientReporter("gateway/2")}
+		callers := []*ClientReceiver{l.NewClientReceiver("gateway/1"), l.NewClientReceiver("gateway/2")}
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
 			for _, c := range callers {

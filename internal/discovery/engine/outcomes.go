@@ -16,10 +16,10 @@ func isFailing(succeeded, failed uint32) bool {
 	return failed > 0 && 6*uint64(failed) >= uint64(succeeded)
 }
 
-// ClientReporter receives the request outcomes that one client streams. Not safe for concurrent use.
-type ClientReporter struct {
+// ClientReceiver receives the request outcomes that one client streams. Not safe for concurrent use.
+type ClientReceiver struct {
 	engine   *Engine
-	stream   *evidence.Reporter
+	stream   *evidence.ClientStream
 	identity authz.Caller   // checked against each service's allowed callers
 	labels   outcome.Caller // the client's zone and revision
 
@@ -36,12 +36,12 @@ type cachedInstance struct {
 }
 
 // lookup returns an instance's numeric ID and service, cached by its position in the client's report.
-func (r *ClientReporter) lookup(position int, id string) cachedInstance {
+func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
 	if position < len(r.cache) && r.cache[position].id == id {
 		return r.cache[position]
 	}
 	x := cachedInstance{id: id}
-	if x.numericID, x.service = r.term.reg.Handle(id); x.numericID == 0 {
+	if x.numericID, x.service = r.term.reg.NumericID(id); x.numericID == 0 {
 		return x // not cached: it may be registered by the next report
 	}
 	if position > 0 && position <= len(r.cache) && r.cache[position-1].service == x.service {
@@ -49,26 +49,27 @@ func (r *ClientReporter) lookup(position int, id string) cachedInstance {
 	}
 	if position < len(r.cache) {
 		r.cache[position] = x
-	} else if position == len(r.cache) && position < outcome.MaxRows {
+	} else if position == len(r.cache) && position < outcome.MaxBatchInstances {
 		r.cache = append(r.cache, x)
 	}
 	return x
 }
 
-// NewClientReporter returns a receiver for one client's outcomes. identity has the form ROLE/NAME.
-func (e *Engine) NewClientReporter(identity string) *ClientReporter {
+// NewClientReceiver returns a receiver for one client's outcomes. identity has the form ROLE/NAME.
+func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	role, name, _ := strings.Cut(identity, "/")
-	return &ClientReporter{engine: e, stream: evidence.NewReporter(identity), identity: authz.Caller{Role: role, Name: name}}
+	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: authz.Caller{Role: role, Name: name}}
 }
 
 // SetCaller sets the client zone and revision to which later reports are attributed.
-func (r *ClientReporter) SetCaller(c outcome.Caller) { r.labels = c }
+func (r *ClientReceiver) SetCaller(c outcome.Caller) { r.labels = c }
 
 // AddWireBytes adds the bytes of a report, and of the requests it covers, to the traffic metrics.
-func (r *ClientReporter) AddWireBytes(reportBytes, requestBytes uint64) {
+func (r *ClientReceiver) AddWireBytes(reportBytes, requestBytes uint64) {
 	r.engine.addWireBytes(reportBytes, requestBytes)
 }
 
+// addWireBytes adds the bytes of outcome reports, and of the requests they describe, to the metrics.
 func (e *Engine) addWireBytes(reportBytes, requestBytes uint64) {
 	if t := e.currentLeaderState(); t != nil {
 		t.ingest.AddReceivedBytes(outcomeTraffic, reportBytes)
@@ -78,7 +79,7 @@ func (e *Engine) addWireBytes(reportBytes, requestBytes uint64) {
 
 // Submit ingests one second of outcomes. Outcomes for services whose policy denies the caller are
 // discarded and counted. It returns false if this replica is not the leader.
-func (r *ClientReporter) Submit(sequence uint64, observations []outcome.Observation) bool {
+func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observation) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
@@ -116,23 +117,23 @@ func (r *ClientReporter) Submit(sequence uint64, observations []outcome.Observat
 	return true
 }
 
-// RelayReporter receives outcomes that a relay summed over its clients. Not safe for concurrent use.
-type RelayReporter struct {
+// RelayReceiver receives outcomes that a relay summed over its clients. Not safe for concurrent use.
+type RelayReceiver struct {
 	engine *Engine
 	stream evidence.RelayDeduplicator
 }
 
-// NewRelayReporter returns a receiver for the request outcomes that one relay forwards.
-func (e *Engine) NewRelayReporter() *RelayReporter { return &RelayReporter{engine: e} }
+// NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
+func (e *Engine) NewRelayReceiver() *RelayReceiver { return &RelayReceiver{engine: e} }
 
 // AddWireBytes adds the bytes of the reports that the relay received, and of the requests they cover,
 // to the traffic metrics.
-func (r *RelayReporter) AddWireBytes(reportBytes, requestBytes uint64) {
+func (r *RelayReceiver) AddWireBytes(reportBytes, requestBytes uint64) {
 	r.engine.addWireBytes(reportBytes, requestBytes)
 }
 
 // Submit ingests one second of merged outcomes. It returns false if this replica is not the leader.
-func (r *RelayReporter) Submit(m outcome.MergedBatch) bool {
+func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
@@ -140,15 +141,15 @@ func (r *RelayReporter) Submit(m outcome.MergedBatch) bool {
 	rows := make([]evidence.MergedOutcomes, len(m.Instances))
 	t.mu.Lock()
 	for i, o := range m.Instances {
-		handle, _ := t.reg.Handle(o.Instance)
+		numericID, _ := t.reg.NumericID(o.Instance)
 		if isFailing(o.OK, o.Failed) {
-			t.latency.recordFailure(handle, time.Now())
+			t.latency.recordFailure(numericID, time.Now())
 		}
-		rows[i] = evidence.MergedOutcomes{Instance: handle, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
+		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
 	}
 	t.mu.Unlock()
-	t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Callers: m.Labels, Groups: m.Services, Instances: rows})
-	if slices.ContainsFunc(m.Instances, func(o outcome.Merged) bool { return o.Refused != 0 }) {
+	t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows})
+	if slices.ContainsFunc(m.Instances, func(o outcome.MergedOutcomes) bool { return o.Refused != 0 }) {
 		t.requestFlush()
 	}
 	return true

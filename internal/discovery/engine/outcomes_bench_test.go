@@ -23,10 +23,10 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 		x, _ := t.reg.Put(registry.Instance{ID: ids[i], Service: fmt.Sprint("s", i%450), Address: "127.0.0.1:1", Listening: true})
 		t.updateInstance(x)
 	}
-	reporters := make([]*ClientReporter, instances)
+	reporters := make([]*ClientReceiver, instances)
 	seen := make([][]outcome.Observation, len(reporters))
 	for i := range reporters {
-		reporters[i] = p.NewClientReporter(fmt.Sprint("caller/", i))
+		reporters[i] = p.NewClientReceiver(fmt.Sprint("caller/", i))
 		for k := range perBatch {
 			seen[i] = append(seen[i], outcome.Observation{Instance: ids[(i*7919+k*450)%instances], OK: 10})
 		}

@@ -34,7 +34,7 @@ func TestPolicy_AllowedCallersArePublishedAndEnforced(t *testing.T) {
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
 			old := discarded()
-			if !l.NewClientReporter(identity).Submit(1, seen) {
+			if !l.NewClientReceiver(identity).Submit(1, seen) {
 				t.Fatalf("report from %s was rejected", identity)
 			}
 			if got := discarded() - old; allowed && got != 0 || !allowed && got != 2 {
@@ -84,7 +84,7 @@ func TestReporter_ResolvesHandlesWhenInstancesChange(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		c := l.NewClientReporter("gateway/g")
+		c := l.NewClientReceiver("gateway/g")
 		for second, names := range [][]string{{"i1", "i2"}, {"i1", "i2"}, {"i2", "i1", "i3"}, {"unknown", "i1"}, {"i3"}, {"i1", "i2", "i3"}} {
 			var seen []outcome.Observation
 			for _, id := range names {
@@ -94,7 +94,7 @@ func TestReporter_ResolvesHandlesWhenInstancesChange(t *testing.T) {
 				t.Fatal("report was rejected")
 			}
 			for i, id := range names {
-				if want, _ := l.currentLeaderState().reg.Handle(id); c.rows[i].Instance != want {
+				if want, _ := l.currentLeaderState().reg.NumericID(id); c.rows[i].Instance != want {
 					t.Errorf("second %d: handle of %s = %d, want %d", second, id, c.rows[i].Instance, want)
 				}
 			}

@@ -126,8 +126,8 @@ func TestInstanceStatuses_ExplainSlowStartWeight(t *testing.T) {
 		later bool // i2 starts after i1 has finished slow start
 		want  string
 	}{
-		"all instances new": {false, "1000: ramping up: at full weight because all 2 instances are new (slow start would put it " + ramp + ")"},
-		"one instance new":  {true, "400: ramping up: " + ramp},
+		"all instances new": {false, "1000: slow start skipped: at full weight because all 2 instances are new (otherwise " + ramp + ")"},
+		"one instance new":  {true, "400: slow start: " + ramp},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(r *fixture) {

@@ -31,7 +31,7 @@ func (f *simFleet) advance(d time.Duration) {
 }
 
 // setProfile stores the default contract with capability profile p.
-func (f *simFleet) setProfile(p eligibility.Profile) {
+func (f *simFleet) setProfile(p eligibility.SignalSet) {
 	f.t.Helper()
 	c := eligibility.DefaultContract()
 	c.Profile = p
@@ -49,7 +49,7 @@ func TestProbes_NewInstancesBecomeEligibleQuickly(t *testing.T) {
 
 func TestProbers_AllUnreachableAlertsWithoutEjecting(t *testing.T) {
 	withFleet(t, threeZones, 5, 2, func(f *simFleet) {
-		f.setProfile(eligibility.Profile{Probe: true})
+		f.setProfile(eligibility.SignalSet{Probe: true})
 		f.advance(30 * time.Second)
 		assigned, version := f.storedAssignment()
 		f.net.partition("p-c2", true)
@@ -84,7 +84,7 @@ func TestProbers_AllUnreachableAlertsWithoutEjecting(t *testing.T) {
 
 func TestProbers_AllTimingOutAreSuspect(t *testing.T) {
 	withFleet(t, threeZones, 6, 2, func(f *simFleet) {
-		f.setProfile(eligibility.Profile{Probe: true})
+		f.setProfile(eligibility.SignalSet{Probe: true})
 		f.advance(30 * time.Second)
 		for name := range f.probers {
 			f.net.setFault(name, "hangs")
@@ -171,7 +171,7 @@ func withFewTargets(t *testing.T, f func(f *simFleet, blockProbers func())) {
 
 func TestProbes_RefusalsOverruledByTraffic(t *testing.T) {
 	withFewTargets(t, func(f *simFleet, blockProbers func()) {
-		r, second := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, second := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		calls := func(seconds int) {
 			for range seconds {
 				second++
@@ -209,7 +209,7 @@ func TestProbes_RefusalsWithoutTrafficTripGuard(t *testing.T) {
 		f.advance(10 * time.Second)
 		for _, x := range []string{"b1", "b2", "b3"} {
 			s := f.status(x)
-			if s.Rule != eligibility.ProbeConnectionRefused || !slices.Contains(s.Explanation.Signals, "self: ready") {
+			if s.Rule != eligibility.ProbeConnectionRefused || !slices.Contains(s.Explanation.Signals, "self-report: ready") {
 				f.t.Errorf("%s is %v (%v), want probe-connection-refused:\n%s", x, s.Verdict, s.Rule, strings.Join(s.Explanation.Signals, "\n"))
 			}
 			if e, _ := f.leader.View("s").Endpoint(x); !e.InRotation() {
@@ -232,10 +232,10 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 		f.advance(2 * time.Second)
 		victim := f.status("a1")
 		for number := range uint64(20) {
-			if !s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.Handle, Result: eligibility.Refused}}) {
+			if !s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) {
 				t.Fatal("stream closed")
 			}
-			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.Handle, Result: eligibility.Refused}}) // duplicate
+			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.NumericID, Result: eligibility.Refused}}) // duplicate
 			f.advance(time.Second)
 		}
 		got := f.leader.currentLeaderState().ingest.Discarded()
@@ -273,7 +273,7 @@ func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 
 // reportTraffic reports perSecond requests to each instance for the given seconds, or until the condition
 // holds. A closed port is reported as refused once and then gets no traffic.
-func (f *simFleet) reportTraffic(r *ClientReporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
+func (f *simFleet) reportTraffic(r *ClientReceiver, number *uint64, perSecond uint32, seconds int, until func() bool) {
 	f.t.Helper()
 	for range seconds {
 		var seen []outcome.Observation
@@ -303,7 +303,7 @@ func (f *simFleet) reportTraffic(r *ClientReporter, number *uint64, perSecond ui
 
 func TestProbes_ClosedPortEjectedAtRelaxedInterval(t *testing.T) {
 	withFleet(t, []string{"a"}, 12, 2, func(f *simFleet) {
-		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		for i := range 12 {
 			if x := f.target(instanceOf("a", i).ID); x.Interval != scheduler.MaxRelaxedSeconds*time.Second {
@@ -326,7 +326,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.zones.edit(func([]fleet.HostState) {})
-		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
 		f.net.set(instanceOf("a", 0).Address, "fails")
 		f.reportTraffic(r, &number, 20, 60, nil)
@@ -335,7 +335,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 		if s.Verdict != view.Eligible || s.Rule != eligibility.ProbesOverruled || !strings.Contains(s.Explanation.Reason, "client requests succeed (99") {
 			t.Errorf("a1 is %v (%v), want probes-overruled: %s", s.Verdict, s.Rule, s.Explanation.Reason)
 		}
-		if all := strings.Join(s.Explanation.Signals, "\n"); !strings.Contains(all, "p-a1: failed") || !strings.Contains(all, "failed: health check returned 503 Service Unavailable") || !strings.Contains(all, "using http /ready") {
+		if all := strings.Join(s.Explanation.Signals, "\n"); !strings.Contains(all, "p-a1 failed") || !strings.Contains(all, "failed: health check returned 503 Service Unavailable") || !strings.Contains(all, "using http /ready") {
 			t.Errorf("unexpected signals:\n%s", all)
 		}
 	})
@@ -345,7 +345,7 @@ func TestProbes_DecideForIdleService(t *testing.T) {
 	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.advance(20 * time.Second)
-		if all := strings.Join(f.status("a1").Explanation.Signals, "\n"); !strings.Contains(all, "p-a2: good") || !strings.Contains(all, "too few requests to confirm") {
+		if all := strings.Join(f.status("a1").Explanation.Signals, "\n"); !strings.Contains(all, "p-a2 passed") {
 			t.Errorf("unexpected signals:\n%s", all)
 		}
 		f.net.set(instanceOf("a", 0).Address, "hangs")
@@ -413,7 +413,7 @@ func TestProbers_SelfReportSufficesWithoutAny(t *testing.T) {
 		}
 		f.startProber("p-a1", "a")
 		f.advance(8 * time.Second)
-		if got := f.status("c1").Explanation.Signals[0]; !strings.Contains(got, "p-a1: good") {
+		if got := f.status("c1").Explanation.Signals[0]; !strings.Contains(got, "p-a1 passed") {
 			t.Errorf("probe signal = %q, want a good result from p-a1", got)
 		}
 		if c := f.counts(); c[view.Eligible] != 6 {
@@ -539,7 +539,7 @@ func TestAssignment_AppliesOnlyOnceStored(t *testing.T) {
 func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
-		handle := f.status("a1").Handle
+		numericID := f.status("a1").NumericID
 		in := f.leader.currentLeaderState().ingest
 		// Add probers until a1 moves away from the first.
 		first := f.target("a1").Probers[0]
@@ -547,12 +547,12 @@ func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 			f.startProber(fmt.Sprintf("p-x%d", i), "a")
 			f.advance(time.Second)
 		}
-		in.AddProbes(first, []evidence.ProbeResult{{Instance: handle}})
+		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
 		if n := in.Discarded()[evidence.NotAssigned]; n != 0 {
 			t.Errorf("result from the previous prober was discarded during handover")
 		}
 		f.advance((scheduler.HandoverTicks + 2) * time.Second)
-		in.AddProbes(first, []evidence.ProbeResult{{Instance: handle}})
+		in.AddProbes(first, []evidence.ProbeResult{{Instance: numericID}})
 		if n := in.Discarded()[evidence.NotAssigned]; n != 1 {
 			t.Errorf("%d results discarded after handover, want 1", n)
 		}
@@ -602,7 +602,7 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 		if n := f.resetDials("p-a1"); n != 10 {
 			t.Errorf("%d probes in 50s, want 10", n)
 		}
-		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
 		if interval() != scheduler.MaxRelaxedSeconds*time.Second {
 			t.Errorf("busy interval = %s, want the relaxed interval", interval())
@@ -654,7 +654,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 
 func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 	withFleet(t, []string{"a"}, 6, 2, func(f *simFleet) {
-		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		busy := func(seconds int) { // 20 requests of 1 kB per instance per second
 			for range seconds {
 				f.reportTraffic(r, &number, 20, 1, nil)
@@ -797,7 +797,7 @@ func TestProbers_HandlesAreNotReused(t *testing.T) {
 			if err := json.Unmarshal(d.Body, &r); err != nil {
 				t.Fatal(err)
 			}
-			handles[r.Name] = r.Handle
+			handles[r.Name] = r.NumericID
 		}
 		if len(handles) != 2 || handles["p-new"] != 3 {
 			t.Errorf("handles = %v, want p-new at 3 and the expired prober with the highest handle", handles)

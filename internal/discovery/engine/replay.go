@@ -110,7 +110,7 @@ func (e *Engine) ReplayContract(ctx context.Context, service string, c eligibili
 	return out, nil
 }
 
-// replayStartTick returns the first tick of a period that lasts periodSeconds and ends at input.To.
+// replayStartTick returns the first tick of a period that lasts periodSeconds and ends at input.LastTick.
 // The result is never earlier than the registration of the service's first instance.
 func replayStartTick(input evaluate.History, periodSeconds int64) int64 {
 	born := input.LastTick
@@ -162,8 +162,8 @@ func (t *leaderState) loadTransitions(ctx context.Context, service string, cutof
 	return all, nil
 }
 
-// earlierContracts returns the health contracts that the service replaced during the replayed period
-// or its warm-up, oldest first.
+// earlierContracts returns the service's previous health contracts, oldest first. It goes back to
+// replayWarmupTicks before input.FirstTick.
 func (t *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
 	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, service+".")
 	if err != nil {
@@ -192,26 +192,28 @@ func (t *leaderState) earlierContracts(ctx context.Context, service string, inpu
 
 // instanceHistories returns the history of each instance that existed during the replayed period.
 func instanceHistories(records []history.Record, registered []evaluate.Registration, input evaluate.History) (out []evaluate.InstanceHistory) {
-	byHandle := map[uint32][]history.Record{}
+	byNumericID := map[uint32][]history.Record{}
 	for _, r := range records {
-		byHandle[r.Registration.Handle] = append(byHandle[r.Registration.Handle], r)
+		byNumericID[r.Registration.NumericID] = append(byNumericID[r.Registration.NumericID], r)
 	}
 	for _, e := range registered {
-		if len(byHandle[e.Handle]) == 0 { // no transitions
+		if len(byNumericID[e.NumericID]) == 0 { // no transitions
 			out = append(out, evaluate.InstanceHistory{Instance: e.Instance, RegisteredAt: e.RegisteredAt})
 		}
 	}
-	for _, own := range byHandle {
+	for _, own := range byNumericID {
 		if m, ok := instanceHistory(own, input); ok {
 			out = append(out, m)
 		}
 	}
-	slices.SortFunc(out, func(a, b evaluate.InstanceHistory) int { return cmp.Compare(a.Instance.Handle, b.Instance.Handle) })
+	slices.SortFunc(out, func(a, b evaluate.InstanceHistory) int {
+		return cmp.Compare(a.Instance.NumericID, b.Instance.NumericID)
+	})
 	return out
 }
 
 // instanceHistory builds an instance's history from its recorded verdict changes. ok is false if the
-// instance exited before input.From.
+// instance exited before input.FirstTick.
 func instanceHistory(transitions []history.Record, input evaluate.History) (m evaluate.InstanceHistory, ok bool) {
 	first := transitions[0]
 	m.Instance, m.RegisteredAt = first.Registration, first.State.RegisteredAt
@@ -242,7 +244,7 @@ func stateBefore(change history.Record, tick int64) *eligibility.State {
 	return s
 }
 
-// countTicksWithEvidence counts the ticks from input.From to input.To whose evidence is available.
+// countTicksWithEvidence counts the ticks from input.FirstTick to input.LastTick that have evidence.
 func countTicksWithEvidence(input evaluate.History) (n int) {
 	for _, t := range input.Ticks {
 		if t.Number >= input.FirstTick && t.Number <= input.LastTick {
@@ -252,25 +254,25 @@ func countTicksWithEvidence(input evaluate.History) (n int) {
 	return n
 }
 
-// countReproduced counts the verdict changes recorded from input.From to input.To, and how many of
-// them the replay reproduced at the same tick.
+// countReproduced counts the verdict changes recorded from input.FirstTick to input.LastTick, and how
+// many of them the replay reproduced at the same tick.
 func countReproduced(replay evaluate.ReplayResult, records []history.Record, input evaluate.History) (recorded, reproduced int) {
 	type change struct {
-		handle uint32
-		tick   int64
-		to     eligibility.Verdict
-		rule   eligibility.Rule
+		numericID uint32
+		tick      int64
+		to        eligibility.Verdict
+		rule      eligibility.Rule
 	}
 	replayed := map[change]bool{}
 	for _, x := range replay.Transitions {
-		replayed[change{x.Handle, x.Tick, x.To, x.Rule}] = true
+		replayed[change{x.NumericID, x.Tick, x.To, x.Rule}] = true
 	}
 	for _, r := range records {
 		if r.Tick < input.FirstTick || r.Tick > input.LastTick {
 			continue
 		}
 		recorded++
-		if replayed[change{r.Registration.Handle, r.Tick, r.To, r.Rule}] {
+		if replayed[change{r.Registration.NumericID, r.Tick, r.To, r.Rule}] {
 			reproduced++
 		}
 	}

@@ -18,9 +18,9 @@ import (
 // requests, by instance.
 func (l *runningEngine) reportTraffic(n int, failing map[string]uint32) {
 	const per = 20
-	var reporters []*ClientReporter
+	var reporters []*ClientReceiver
 	for i := range 3 {
-		reporters = append(reporters, l.NewClientReporter(fmt.Sprint("gateway/", i)))
+		reporters = append(reporters, l.NewClientReceiver(fmt.Sprint("gateway/", i)))
 	}
 	for range n {
 		time.Sleep(time.Second)
@@ -88,7 +88,7 @@ func TestReplay_CurrentContractReproducesHistory(t *testing.T) {
 				removed = append(removed, x.Instance+" "+x.Rule.String())
 			}
 			if fmt.Sprint(removed) != "[i1 failing-requests i2 self-reported-unready]" {
-				t.Errorf("removals = %v, want i1 and i2", removed)
+				t.Errorf("ejections = %v, want i1 and i2", removed)
 			}
 			for _, x := range got.Ejections { // times must match the history
 				for _, h := range r.history() {
@@ -114,7 +114,7 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 		synctest.Wait()
 		got := l.mustReplay(t, eligibility.DefaultContract(), 60*time.Second)
 		if got.RecordedChanges != 1 || got.ReproducedChanges != 1 || len(got.Ejections) != 0 {
-			t.Errorf("Reproduced = %d, Removals = %+v, want 1 and none", got.ReproducedChanges, got.Ejections)
+			t.Errorf("ReproducedChanges = %d, Ejections = %+v, want 1 and none", got.ReproducedChanges, got.Ejections)
 		}
 	})
 }
@@ -135,12 +135,12 @@ func TestReplay_ExtraRemovalIsRegression(t *testing.T) {
 				}
 			}
 			if i3 == nil || i3.UnderBothContracts || i3.Rule != eligibility.FailingRequests || i3.Reason == "" || i3.At.IsZero() {
-				t.Errorf("removals = %+v, want i3 with its time, rule and reason", got.Ejections)
+				t.Errorf("ejections = %+v, want i3 with its time, rule and reason", got.Ejections)
 			}
 			lenient := eligibility.DefaultContract()
 			lenient.ErrorRateThreshold, lenient.DegradedThreshold = 999, 900
 			if got := l.mustReplay(t, lenient, time.Hour); got.HasRegressions() || len(got.AvoidedEjections) != 1 || got.AvoidedEjections[0].Instance != "i1" {
-				t.Errorf("lenient contract: HasRegressions = %t, AvoidedRemovals = %+v, want false and i1", got.HasRegressions(), got.AvoidedEjections)
+				t.Errorf("lenient contract: HasRegressions = %t, AvoidedEjections = %+v, want false and i1", got.HasRegressions(), got.AvoidedEjections)
 			}
 		})
 	})
@@ -157,7 +157,7 @@ func TestReplay_GuardTripIsRegression(t *testing.T) {
 		synctest.Wait()
 		got := l.mustReplay(t, failWhenStaleContract(), time.Hour)
 		if !got.HasRegressions() || len(got.GuardActivations) != 1 || got.GuardActivations[0].Counted != 4 || got.GuardActivations[0].InRotation >= 2 || got.GuardActivations[0].UnderBothContracts {
-			t.Errorf("trips = %+v, want one new trip", got.GuardActivations)
+			t.Errorf("guard activations = %+v, want one new activation", got.GuardActivations)
 		}
 		if got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour); got.HasRegressions() || len(got.GuardActivations) != 0 {
 			t.Errorf("trips under the current contract = %+v, want none", got.GuardActivations)
@@ -178,7 +178,7 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := l.mustReplay(t, eligibility.DefaultContract(), time.Hour); got.MissingSeconds != 30 {
-				t.Errorf("Lost = %d, want 30", got.MissingSeconds)
+				t.Errorf("MissingSeconds = %d, want 30", got.MissingSeconds)
 			} else if reason := got.Inconclusive(); reason != "" {
 				t.Errorf("inconclusive with only 30s of %ds lost: %s", got.Seconds, reason)
 			}

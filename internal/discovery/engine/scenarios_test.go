@@ -42,7 +42,7 @@ func TestUnreachableHost_EjectionNeedsOtherEvidence(t *testing.T) {
 		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() || l.View("s").InRotation() != 5 {
 			t.Errorf("verdicts = %s, want only i1 ejected", l.verdicts())
 		}
-		a, b := l.NewClientReporter("gateway/a"), l.NewClientReporter("gateway/b")
+		a, b := l.NewClientReceiver("gateway/a"), l.NewClientReceiver("gateway/b")
 		for n := range uint64(3) {
 			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
 			a.Submit(n+1, seen)

@@ -58,10 +58,10 @@ func TestSelfReport_DependencyEffectFollowsContract(t *testing.T) {
 			t.Error(d)
 		}
 		want := []string{
-			"self: database degraded by 60.0% (slow); effect weight",
-			"self: cache degraded by 100.0% (slow); effect informational",
-			"self: disk degraded by 100.0% (slow); effect unready",
-			"self: moon degraded by 100.0% (slow); ignored because the health contract does not declare it",
+			"self-report: database degraded by 60.0% (slow); configured effect: weight",
+			"self-report: cache degraded by 100.0% (slow); configured effect: informational",
+			"self-report: disk degraded by 100.0% (slow); configured effect: unready",
+			"self-report: moon degraded by 100.0% (slow); ignored because the health contract does not declare it",
 		}
 		if d := cmp.Diff(want, selfReports); d != "" {
 			t.Error(d)
@@ -81,7 +81,7 @@ func TestSelfReport_IncludesHostDetail(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		r.wantVerdicts(l, "i1 ineligible self-reported-unready, i2 eligible serving")
 		all, _ := l.InstanceStatuses("s")
-		if d := cmp.Diff([]string{"self: host reports: process 7 is stopped"}, all[0].SelfReports); d != "" {
+		if d := cmp.Diff([]string{"not ready: process 7 is stopped"}, all[0].SelfReports); d != "" {
 			t.Error(d)
 		}
 		r.hosts.edit(func() { r.hosts.all[0].State = fleet.InstanceLive })
@@ -181,11 +181,11 @@ func TestReplay_MatchesDependenciesByName(t *testing.T) {
 			return contractWith(eligibility.Dependency{Name: name, Effect: eligibility.EffectUnready, Shared: &own})
 		}
 		if got := l.mustReplay(t, unready("database"), time.Hour); len(got.Ejections) != 1 || got.Ejections[0].Instance != "i1" {
-			t.Errorf("removals = %+v, want i1", got.Ejections)
+			t.Errorf("ejections = %+v, want i1", got.Ejections)
 		}
 		for _, name := range []string{"cache", "moon"} {
 			if got := l.mustReplay(t, unready(name), time.Hour); len(got.Ejections) != 0 {
-				t.Errorf("dependency %s: removals = %+v, want none", name, got.Ejections)
+				t.Errorf("dependency %s: ejections = %+v, want none", name, got.Ejections)
 			}
 		}
 	})

@@ -60,7 +60,7 @@ func (t *leaderState) syncRoutes() {
 		if routed[r.Service] = true; t.services[r.Service] == nil {
 			t.applySettings(r.Service)
 		}
-		t.eval.SetEvicted(r.Service, t.leader.HasInstancesOnExcludedHosts(r.Service))
+		t.eval.SetAwaitingReplacements(r.Service, t.leader.HasInstancesOnExcludedHosts(r.Service))
 		s := t.services[r.Service]
 		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 			continue

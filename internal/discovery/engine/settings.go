@@ -92,13 +92,13 @@ func (s *settings) baseContract(service string) eligibility.Contract {
 	if !ok {
 		c = eligibility.DefaultContract()
 	}
-	return s.withSourceProfile(service, c)
+	return s.withSupportedSignals(service, c)
 }
 
-// withSourceProfile disables probes and self-reports in c if the service's source cannot supply them.
-func (s *settings) withSourceProfile(service string, c eligibility.Contract) eligibility.Contract {
+// withSupportedSignals disables probes and self-reports in c if the service's source cannot supply them.
+func (s *settings) withSupportedSignals(service string, c eligibility.Contract) eligibility.Contract {
 	if s.outcomesOnly(service) {
-		c.Profile = eligibility.Profile{Outcomes: true}
+		c.Profile = eligibility.SignalSet{Outcomes: true}
 	}
 	return c
 }
@@ -111,7 +111,7 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 // adjustContract returns the contract with the slow start settings from the service's policy. It
 // disables probes if no prober is registered and self-reports can replace them.
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
-	c = s.withSourceProfile(service, c)
+	c = s.withSupportedSignals(service, c)
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil
 	}

@@ -31,7 +31,7 @@ var (
 )
 
 // noOutcomesText is shown for a service with no request results, which is normal if it is idle.
-const noOutcomesText = "outcomes: none received; the service is idle, or its callers do not use a gateway, resolver or agent"
+const noOutcomesText = "no requests were reported: the service is idle, or its callers do not use a gateway, resolver or agent"
 
 // signalMismatches returns the health signals that are enabled but not received, or vice versa.
 // Missing request outcomes only set noOutcomes, because the service may just be idle.
@@ -83,15 +83,15 @@ func (t *leaderState) describeSelfReports(service string) map[string][]string {
 	for _, x := range t.reg.ByService(service) {
 		r := t.inventory.Readiness(x.ID)
 		if d := r.Detail; d != "" && r.State == fleet.InstanceStarting {
-			out[x.ID] = append(out[x.ID], "self: host reports: "+d)
+			out[x.ID] = append(out[x.ID], "not ready: "+d)
 		}
 		for _, d := range r.SelfReport.Dependencies {
-			line := fmt.Sprintf("self: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
+			line := fmt.Sprintf("self-report: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
 			if d.Detail != "" {
 				line += fmt.Sprintf(" (%s)", d.Detail)
 			}
 			if c, ok := declared[d.Name]; ok {
-				line += fmt.Sprintf("; effect %s", cmp.Or(c.Effect, eligibility.EffectWeight))
+				line += fmt.Sprintf("; configured effect: %s", cmp.Or(c.Effect, eligibility.EffectWeight))
 			} else {
 				line += "; ignored because the health contract does not declare it"
 			}

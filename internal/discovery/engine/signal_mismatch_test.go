@@ -37,7 +37,7 @@ func (r *fixture) mismatches(l *runningEngine) (classes, findings string) {
 func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 	profile := func(probe, self, outcomes bool) eligibility.Contract {
 		c := eligibility.DefaultContract()
-		c.Profile = eligibility.Profile{Probe: probe, Self: self, Outcomes: outcomes}
+		c.Profile = eligibility.SignalSet{Probe: probe, Self: self, Outcomes: outcomes}
 		return c
 	}
 	for name, c := range map[string]struct {
@@ -47,7 +47,7 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 		finding  string
 	}{
 		"profile matches":         {profile(false, true, true), true, "", ""},
-		"no traffic":              {profile(false, true, true), false, "", "outcomes: none received; the service is idle"},
+		"no traffic":              {profile(false, true, true), false, "", "no requests were reported: the service is idle"},
 		"missing probes":          {profile(true, true, false), false, "s probes", "expects probes, but no results were received: start a prober"},
 		"undeclared self-reports": {profile(false, false, true), true, "s self", "set profile.self to true"},
 		"undeclared outcomes":     {profile(false, true, false), true, "s outcomes", "set profile.outcomes to true"},
@@ -58,7 +58,7 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 				r.hosts.run(2)
 				l := r.startLeader()
 				defer l.stop()
-				caller := l.NewClientReporter("caller/a")
+				caller := l.NewClientReceiver("caller/a")
 				for n := range 40 {
 					if c.called {
 						caller.Submit(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})

@@ -26,7 +26,7 @@ func (f *simFleet) partitionAll() {
 
 func TestIngestOutage_OverruledProbesDoNotEject(t *testing.T) {
 	withFewTargets(t, func(f *simFleet, blockProbers func()) {
-		r, number := f.leader.NewClientReporter("gateway/gw"), uint64(0)
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		blockProbers()
 		f.reportTraffic(r, &number, 20, 30, nil)

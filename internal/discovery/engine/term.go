@@ -75,7 +75,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
-	t.latency = ejectionLatencyTracker{histogram: e.ejectionLatency, failing: map[uint32]failureSpan{}, unpublished: map[string][]ejection{}}
+	t.latency = ejectionLatencyTracker{histogram: e.ejectionLatency, failing: map[uint32]failureSpan{}, unpublished: map[string][]unpublishedEjection{}}
 	t.records = history.NewWriter(e.cfg.Store, l.Commit, e.log)
 	t.archiver = t.newArchiver()
 	for {
@@ -135,14 +135,14 @@ func (t *leaderState) orphanedSettingsDeletes(names []string) map[string][]store
 	for _, name := range names {
 		if !t.leader.HasService(name) && len(t.reg.ByService(name)) == 0 {
 			for _, kind := range []string{KindContract, KindPolicy} {
-				out[name] = append(out[name], deleteWrite(store.Key{Kind: kind, Name: name}))
+				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}
 		}
 	}
 	return out
 }
 
-func deleteWrite(k store.Key) store.Write {
+func newStoreDelete(k store.Key) store.Write {
 	return store.Write{Key: k, Unconditional: true, Delete: true}
 }
 
@@ -156,7 +156,8 @@ type storedState struct {
 	guardedZones    []store.Document             // zones whose ejections need an operator's approval
 }
 
-// load reads the stored state and the settings.
+// load reads the instances, verdicts and probers that earlier leaders stored. It also reloads health
+// contracts and policies. ok is false if the store fails.
 func (t *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
@@ -186,10 +187,10 @@ func (t *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	rows, states, from, last := t.restoreInstances(stored, sources)
 	retained, last := t.loadEvidence(ctx, from, last)
 	for _, n := range retained.Instances {
-		stored.numericIDs[n.ID] = n.Handle
+		stored.numericIDs[n.ID] = n.NumericID
 	}
-	for _, handle := range stored.numericIDs {
-		top = max(top, handle+1)
+	for _, numericID := range stored.numericIDs {
+		top = max(top, numericID+1)
 	}
 	if t.reservedIDs.reserve(ctx, t.leader, top) != nil {
 		return false
@@ -221,7 +222,7 @@ func (t *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	for name := range t.services { // apply anything that became due during lost ticks
 		t.applySettings(name)
 	}
-	t.log.Info("loaded registered instances and their health history", "instances", len(rows), "ticks", len(retained.Ticks), "tick", last)
+	t.log.Info("loaded registered instances and their health history", "instances", len(rows))
 	return true
 }
 
@@ -231,7 +232,7 @@ func (t *leaderState) restoreInstances(stored storedState, sources []source.Sour
 	states = map[uint32]*eligibility.State{}
 	oldestTick = math.MaxInt64
 	for id, x := range stored.lastTransitions {
-		stored.numericIDs[id] = x.Registration.Handle
+		stored.numericIDs[id] = x.Registration.NumericID
 		lastTick = max(lastTick, x.Tick)
 	}
 	traits := map[registry.Source]source.Traits{}
@@ -241,18 +242,18 @@ func (t *leaderState) restoreInstances(stored storedState, sources []source.Sour
 		}
 	}
 	for id, row := range stored.instances {
-		stored.numericIDs[id] = row.Handle
+		stored.numericIDs[id] = row.NumericID
 		if row.Gone || traits[row.Source].Deployed && (!t.leader.HasService(row.Service) || t.leader.IsHostExcluded(row.Scope)) {
 			t.records.StageDelete(id)
 			continue
 		}
 		instances = append(instances, row)
-		if x, has := stored.lastTransitions[id]; has && x.Registration.Handle == row.Handle {
-			states[row.Handle] = &x.State
+		if x, has := stored.lastTransitions[id]; has && x.Registration.NumericID == row.NumericID {
+			states[row.NumericID] = &x.State
 			oldestTick = min(oldestTick, x.Tick)
 		}
 	}
-	slices.SortFunc(instances, func(a, b registry.Instance) int { return cmp.Compare(a.Handle, b.Handle) })
+	slices.SortFunc(instances, func(a, b registry.Instance) int { return cmp.Compare(a.NumericID, b.NumericID) })
 	return instances, states, min(oldestTick, lastTick), lastTick
 }
 

@@ -54,7 +54,7 @@ func (t *leaderState) tick(ctx context.Context) {
 		t.mu.Lock()
 		t.forgetServices()
 		t.latency.dropOldFailures(time.Now())
-		next := t.reg.NextHandle()
+		next := t.reg.NextNumericID()
 		t.mu.Unlock()
 		if err := t.reservedIDs.reserve(ctx, t.leader, next); err != nil {
 			t.log.Warn("cannot reserve internal IDs for new instances", "error", err)
@@ -83,7 +83,7 @@ func (t *leaderState) applyTransition(x evaluate.Transition, at time.Time) []his
 		t.reg.Put(row)
 		t.records.StageInstance(row)
 	}
-	t.latency.recordEjection(x.Service, x.Handle, x.Change, time.Now())
+	t.latency.recordEjection(x.Service, x.NumericID, x.Change, time.Now())
 	r := history.NewRecord(x, row, at)
 	t.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
 	return []history.Record{r}
@@ -120,6 +120,6 @@ func (t *leaderState) evaluateRefused() (out []history.Record) {
 }
 
 func (t *leaderState) instanceByNumericID(id uint32) (evidence.InstanceRef, bool) {
-	x, ok := t.reg.ByHandle(id)
-	return evidence.InstanceRef{Handle: x.Handle, ID: x.ID, Service: x.Service}, ok
+	x, ok := t.reg.ByNumericID(id)
+	return evidence.InstanceRef{NumericID: x.NumericID, ID: x.ID, Service: x.Service}, ok
 }

@@ -23,7 +23,7 @@ type zonedCallers struct {
 }
 
 type zonedCaller struct {
-	*evidence.Reporter
+	*evidence.ClientStream
 	from outcome.Caller
 	// targetZones each get one request per second.
 	targetZones []string
@@ -35,7 +35,7 @@ func newZonedCallers(p *pipeline, per int, zones ...string) *zonedCallers {
 	c := &zonedCallers{pipeline: p}
 	for _, zone := range zones {
 		for i := range per {
-			x := zonedCaller{evidence.NewReporter(fmt.Sprint("caller/", zone, i)), outcome.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
+			x := zonedCaller{evidence.NewClientStream(fmt.Sprint("caller/", zone, i)), outcome.Caller{Zone: zone, Revision: fmt.Sprint("shop-0000", i%2+1)}, []string{zone}}
 			if i%3 == 0 {
 				x.targetZones = zones
 			}
@@ -65,13 +65,13 @@ func (c *zonedCallers) call(n int, fails func(outcome.Caller, registry.Instance)
 					continue
 				}
 				x := in[zone][(int(c.sequence)+r/3)%len(in[zone])]
-				row := outcome.InstanceCounts{Instance: x.Handle, OK: 1}
+				row := outcome.InstanceCounts{Instance: x.NumericID, OK: 1}
 				if fails(caller.from, x) {
 					row.OK, row.Failed = 0, 1
 				}
 				b.Instances = append(b.Instances, row)
 			}
-			c.ingest.AddOutcomes(caller.Reporter, b)
+			c.ingest.AddOutcomes(caller.ClientStream, b)
 		}
 		c.tick()
 	}
@@ -159,11 +159,11 @@ func TestAttribution_RefusedZoneDoesNotEjectEarly(t *testing.T) {
 				}
 				b := evidence.Batch{Sequence: c.sequence, Caller: caller.from}
 				x := p.reg.ByService("s")[(r+int(c.sequence))%12]
-				b.Instances = []outcome.InstanceCounts{{Instance: x.Handle, OK: 1}}
+				b.Instances = []outcome.InstanceCounts{{Instance: x.NumericID, OK: 1}}
 				if zone == "b" {
-					b.Instances[0] = outcome.InstanceCounts{Instance: x.Handle, Failed: 1, Refused: 1}
+					b.Instances[0] = outcome.InstanceCounts{Instance: x.NumericID, Failed: 1, Refused: 1}
 				}
-				c.ingest.AddOutcomes(caller.Reporter, b)
+				c.ingest.AddOutcomes(caller.ClientStream, b)
 			}
 			if ejected := p.applyEarly(); len(ejected) != 0 {
 				t.Fatalf("unexpected early ejections: %+v", ejected)
@@ -188,8 +188,8 @@ func TestAttribution_ReplaysExactly(t *testing.T) {
 	}
 	attributed := 0
 	for _, row := range p.reg.ByService("s") {
-		live := p.instances.Get(row.Handle).state
-		if d := cmp.Diff(live, again.instances.Get(row.Handle).state); d != "" {
+		live := p.instances.Get(row.NumericID).state
+		if d := cmp.Diff(live, again.instances.Get(row.NumericID).state); d != "" {
 			t.Errorf("state (-live +replayed):\n%s", d)
 		}
 		if live.Outcomes.CallerFault != nil {

@@ -55,7 +55,7 @@ func fleetInstances(instances int) []registry.Instance {
 		for k := range n {
 			h := uint32(len(rows) + 1)
 			rows = append(rows, registry.Instance{
-				ID: fmt.Sprintf("01M8N55113392MA30Q%08d", h), Handle: h, Service: name, Revision: name + "-00001",
+				ID: fmt.Sprintf("01M8N55113392MA30Q%08d", h), NumericID: h, Service: name, Revision: name + "-00001",
 				Slot: fmt.Sprintf("%s-00001.%d", name, k), Host: fmt.Sprintf("host-%d", h%2000), Zone: string(rune('a' + k%3)),
 				Address: fmt.Sprintf("10.%d.%d.%d:8080", h>>16, h>>8&255, h&255), Source: registry.Host, Listening: true, EverReady: true,
 			})
@@ -100,7 +100,7 @@ func newTick(n int64, instances, first, step int, degraded eligibility.Permille)
 	t := evidence.Tick{Number: n}
 	for h := first; h <= instances; h += step {
 		t.Instances = append(t.Instances, evidence.InstanceEvidence{Instance: uint32(h), Evidence: eligibility.Evidence{
-			Outcomes: []outcome.Outcomes{{OK: 99, Failed: 1, Compared: 100, Expected: 1000, Reporters: 0xffff, Span: 1}},
+			Outcomes: []outcome.Outcomes{{OK: 99, Failed: 1, Compared: 100, ExpectedMilliFailures: 1000, Reporters: 0xffff, Span: 1}},
 			Self:     &eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{degraded}},
 		}})
 	}
@@ -196,7 +196,7 @@ func BenchmarkRebuild(b *testing.B) {
 			for t := int64(1); t <= 600; t++ { // a healthy instance has one row per 10s
 				tick := newTick(t, n, 1+int(t%10), 10, 0)
 				if k.Add(tick, func(h uint32) (evidence.InstanceRef, bool) {
-					return evidence.InstanceRef{Handle: h, ID: fmt.Sprint(h)}, true
+					return evidence.InstanceRef{NumericID: h, ID: fmt.Sprint(h)}, true
 				}) {
 					if err := k.Flush(b.Context()); err != nil {
 						b.Fatal(err)
@@ -205,7 +205,7 @@ func BenchmarkRebuild(b *testing.B) {
 			}
 			rows, recorded := fleetInstances(n), map[uint32]*eligibility.State{}
 			for _, r := range rows {
-				recorded[r.Handle] = &eligibility.State{RegisteredAt: 1, EvaluatedAt: 1, Verdict: eligibility.Eligible, Weight: 1000, Ready: true}
+				recorded[r.NumericID] = &eligibility.State{RegisteredAt: 1, EvaluatedAt: 1, Verdict: eligibility.Eligible, Weight: 1000, Ready: true}
 			}
 			for b.Loop() {
 				loaded, err := k.Load(b.Context(), 0)

@@ -70,7 +70,7 @@ func TestMassEjection_StoppedByServerAndClientGuards(t *testing.T) {
 
 	for range 30 {
 		for _, x := range p.reg.ByService("s") {
-			p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{})
+			p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{})
 		}
 		p.run(1, good)
 	}

@@ -34,8 +34,8 @@ func TestAdvance_DueListStaysBounded(t *testing.T) {
 		e.Advance(newTick(e.Now()+1, n, 1, 1, 0)) // evidence for every instance
 	}
 	listed := 0
-	for _, handles := range e.queue {
-		listed += len(handles)
+	for _, numericIDs := range e.queue {
+		listed += len(numericIDs)
 	}
 	if listed > 2*n {
 		t.Errorf("%d instances are listed %d times", n, listed)

@@ -24,8 +24,8 @@ func TestApplyEarly_EjectsClosedPortMidTick(t *testing.T) {
 	p.run(60, good)
 	before := p.published(t)
 	x, slow := p.reg.ByService("s")[0], p.reg.ByService("s")[1]
-	p.refuseProbes(x.Handle)
-	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: slow.Handle, Result: eligibility.Refused}})
+	p.refuseProbes(x.NumericID)
+	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: slow.NumericID, Result: eligibility.Refused}})
 	ejected := p.applyEarly()
 	if len(ejected) != 1 || ejected[0].Instance != x.ID || ejected[0].Rule != eligibility.ProbeConnectionRefused || ejected[0].Tick != p.Now()+1 {
 		t.Fatalf("ejections = %+v, want only the closed port", ejected)
@@ -38,7 +38,7 @@ func TestApplyEarly_EjectsClosedPortMidTick(t *testing.T) {
 		t.Errorf("repeated ejections: %+v", again)
 	}
 	for _, tr := range p.tick() {
-		if tr.Handle == x.Handle {
+		if tr.NumericID == x.NumericID {
 			t.Errorf("the tick repeated the transition: %+v", tr)
 		}
 	}
@@ -62,7 +62,7 @@ func TestApplyEarly_NeedsTwoReporters(t *testing.T) {
 	p.run(60, good)
 	report := func(name string) {
 		rows := []outcome.InstanceCounts{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
-		p.ingest.AddOutcomes(evidence.NewReporter(name), evidence.Batch{Sequence: 1, Instances: rows})
+		p.ingest.AddOutcomes(evidence.NewClientStream(name), evidence.Batch{Sequence: 1, Instances: rows})
 	}
 	report("gateway/x")
 	if ejected := p.applyEarly(); len(ejected) != 0 {
@@ -95,7 +95,7 @@ func TestApplyEarly_EqualsWholeTicks(t *testing.T) {
 			history = append(history, whole.Advance(tick)...)
 		}
 		for _, row := range p.reg.ByService("s") {
-			if d := cmp.Diff(p.instances.Get(row.Handle).state, whole.instances.Get(row.Handle).state); d != "" {
+			if d := cmp.Diff(p.instances.Get(row.NumericID).state, whole.instances.Get(row.NumericID).state); d != "" {
 				t.Fatal(d)
 			}
 		}

@@ -25,11 +25,11 @@ type Evaluator struct {
 	Version view.Version // copied to each new view, which gets its own Counter
 	Epoch   view.Epoch   // details of the epoch numbered Version.Epoch
 	// ProberName returns a prober's name for explanations. If nil, its numeric ID is shown.
-	ProberName func(handle uint32) string
-	// Shedding is set during overload. A view that lacks deferred changes is then flagged as such.
+	ProberName func(numericID uint32) string
+	// Shedding is true during overload. Views published while changes are delayed then have Shed set.
 	Shedding bool
 
-	instances       evidence.HandleMap[instance]
+	instances       evidence.IDMap[instance]
 	services        map[string]*service // keyed by name
 	queue           map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick
 	now             int64               // last evaluated tick
@@ -66,7 +66,7 @@ func (e *Evaluator) Now() int64 { return e.now }
 // Transition is a change of one instance's verdict, or of the rule behind it.
 type Transition struct {
 	Service, Instance string
-	Handle            uint32 // the instance's numeric ID
+	NumericID         uint32
 	Tick              int64
 	eligibility.Change
 	// State is the instance's state after the change. A new leader resumes from it.
@@ -83,14 +83,14 @@ func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(
 // reevaluated in the next tick.
 func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
 	s := e.service(name)
-	if s.profileSince == 0 || s.params.Profile != c.Profile {
-		s.profileSince = e.now
+	if s.signalsChangedAt == 0 || s.params.Profile != c.Profile {
+		s.signalsChangedAt = e.now
 	}
 	lastTraffic := s.params.LastTraffic
 	s.params, s.assembler.Policy = eligibility.NewParams(c), g
 	s.params.ProberName, s.params.LeaderSince, s.params.LastTraffic = e.ProberName, e.resumeTick, lastTraffic
 	for _, x := range s.instances {
-		e.schedule(x.record.Handle, x, e.now+1)
+		e.schedule(x.record.NumericID, x, e.now+1)
 	}
 	s.needsRebuild = true
 	e.dirty[name] = true
@@ -122,7 +122,7 @@ func (e *Evaluator) AllowedCallers(name string) []string {
 // RemoveService deletes a service with its instances and view.
 func (e *Evaluator) RemoveService(name string) {
 	for _, x := range e.instancesOf(name) {
-		e.instances.Set(x.record.Handle, nil)
+		e.instances.Set(x.record.NumericID, nil)
 	}
 	delete(e.services, name)
 	delete(e.dirty, name)
@@ -141,14 +141,14 @@ func (e *Evaluator) service(name string) *service {
 
 // SetInstance adds or updates an instance. A new instance starts from savedState, if that is not nil.
 func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.State) {
-	x := e.instances.Get(inst.Handle)
+	x := e.instances.Get(inst.NumericID)
 	s := e.service(inst.Service)
 	if x == nil {
 		x = &instance{service: s, state: eligibility.State{RegisteredAt: e.now + 1, Ready: inst.EverReady}}
 		if savedState != nil {
 			x.state = *savedState
 		}
-		e.instances.Set(inst.Handle, x)
+		e.instances.Set(inst.NumericID, x)
 		s.instances, s.needsRebuild = append(s.instances, x), true
 	}
 	inst.EverReady = inst.EverReady || x.state.Ready
@@ -158,23 +158,23 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	x.record = inst
 	s.removalConfirmed = false
 	s.invalidate(x)
-	e.schedule(inst.Handle, x, e.now+1)
+	e.schedule(inst.NumericID, x, e.now+1)
 	e.dirty[inst.Service] = true
 }
 
 // ApplyExit ejects an exited instance without waiting for the next tick. It returns false if the
 // instance is unknown, has not exited, or had a transition in the last tick.
 func (e *Evaluator) ApplyExit(inst registry.Instance) (t Transition, ok bool) {
-	x := e.instances.Get(inst.Handle)
+	x := e.instances.Get(inst.NumericID)
 	if x == nil || !inst.Gone || x.state.Since >= e.now {
 		return Transition{}, false
 	}
 	e.SetInstance(inst, nil)
 	s := x.service
-	ch, _, due := x.state.Evaluate(s.params, x.lifecycle(), e.now)
-	e.schedule(inst.Handle, x, due)
+	ch, _, due := x.state.Evaluate(s.params, x.forcedEjection(), e.now)
+	e.schedule(inst.NumericID, x, due)
 	return Transition{
-		Service: s.name, Instance: x.record.ID, Handle: inst.Handle, Tick: e.now, Change: ch, State: x.state, params: s.params,
+		Service: s.name, Instance: x.record.ID, NumericID: inst.NumericID, Tick: e.now, Change: ch, State: x.state, params: s.params,
 	}, true
 }
 
@@ -189,7 +189,7 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 		return t, false
 	}
 	s, next := x.service, x.state
-	ch, _, due := next.Advance(s.params, r.Evidence, x.lifecycle(), e.now+1)
+	ch, _, due := next.Advance(s.params, r.Evidence, x.forcedEjection(), e.now+1)
 	if ch.To != eligibility.Ineligible || !ch.Rule.IsHardFailure() && !ch.Quarantined {
 		return t, false
 	}
@@ -198,7 +198,7 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 	s.invalidate(x)
 	e.dirty[s.name] = true
 	return Transition{
-		Service: s.name, Instance: x.record.ID, Handle: r.Instance, Tick: e.now + 1, Change: ch, State: x.state, params: s.params,
+		Service: s.name, Instance: x.record.ID, NumericID: r.Instance, Tick: e.now + 1, Change: ch, State: x.state, params: s.params,
 	}, true
 }
 
@@ -206,12 +206,12 @@ func (e *Evaluator) EjectEarly(r evidence.InstanceEvidence) (t Transition, eject
 func (e *Evaluator) MarkDirty(name string) { e.dirty[name] = true }
 
 // RemoveInstance deletes an instance.
-func (e *Evaluator) RemoveInstance(handle uint32) {
-	x := e.instances.Get(handle)
+func (e *Evaluator) RemoveInstance(numericID uint32) {
+	x := e.instances.Get(numericID)
 	if x == nil {
 		return
 	}
-	e.instances.Set(handle, nil)
+	e.instances.Set(numericID, nil)
 	s := x.service
 	s.instances, s.needsRebuild = slices.DeleteFunc(s.instances, func(y *instance) bool { return x == y }), true
 	e.dirty[s.name] = true
@@ -219,18 +219,18 @@ func (e *Evaluator) RemoveInstance(handle uint32) {
 
 // ProbeHints reports whether an instance is still starting, and whether it has enough traffic to be
 // evaluated without probes.
-func (e *Evaluator) ProbeHints(handle uint32) (starting, enoughTraffic bool) {
-	x := e.instances.Get(handle)
+func (e *Evaluator) ProbeHints(numericID uint32) (starting, enoughTraffic bool) {
+	x := e.instances.Get(numericID)
 	if x == nil {
 		return false, false
 	}
 	return x.state.Rule == eligibility.Starting, x.state.HasEnoughTraffic(x.service.params, e.now)
 }
 
-// PortEvidence reports whether an instance recently accepted connections, and whether it refused any.
-func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
-	if x := e.instances.Get(handle); x != nil {
-		return x.state.PortEvidence(e.now)
+// RecentConnections reports whether an instance recently accepted or refused any connections.
+func (e *Evaluator) RecentConnections(numericID uint32) (accepted, refused bool) {
+	if x := e.instances.Get(numericID); x != nil {
+		return x.state.RecentConnections(e.now)
 	}
 	return false, false
 }
@@ -238,31 +238,33 @@ func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
 // ConfirmRemoval records that an instance of the service is verified to be gone. If no endpoint is
 // left, the view tells clients to drop their cached endpoints. The service's next SetInstance clears
 // the confirmation.
-func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirmed = true }
+func (e *Evaluator) ConfirmRemoval(serviceName string) {
+	e.service(serviceName).removalConfirmed = true
+}
 
 // ServiceOf returns the name of an instance's service, and whether the instance is known.
-func (e *Evaluator) ServiceOf(handle uint32) (string, bool) {
-	if x := e.instances.Get(handle); x != nil {
+func (e *Evaluator) ServiceOf(numericID uint32) (string, bool) {
+	if x := e.instances.Get(numericID); x != nil {
 		return x.service.name, true
 	}
 	return "", false
 }
 
 // SetOperatorEjected sets or clears an operator's override that keeps an instance out of rotation.
-func (e *Evaluator) SetOperatorEjected(handle uint32, ejected bool) {
-	if x := e.instances.Get(handle); x != nil && x.overridden != ejected {
+func (e *Evaluator) SetOperatorEjected(numericID uint32, ejected bool) {
+	if x := e.instances.Get(numericID); x != nil && x.overridden != ejected {
 		x.overridden = ejected
-		e.schedule(handle, x, e.now+1)
+		e.schedule(numericID, x, e.now+1)
 	}
 }
 
 // schedule sets the tick at which an instance is next evaluated.
-func (e *Evaluator) schedule(handle uint32, x *instance, tick int64) {
+func (e *Evaluator) schedule(numericID uint32, x *instance, tick int64) {
 	// New evidence postpones most evaluations repeatedly. To save work, an instance that is queued
 	// for an earlier tick stays there, and Advance requeues it.
 	if x.dueTick = tick; x.queuedTick <= e.now || tick < x.queuedTick {
 		x.queuedTick = tick
-		e.queue[tick] = append(e.queue[tick], handle)
+		e.queue[tick] = append(e.queue[tick], numericID)
 	}
 }
 
@@ -292,10 +294,10 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 			out = e.evaluate(h, x, t.Instances[i].Evidence, out)
 		}
 	}
-	handles := e.queue[t.Number]
+	numericIDs := e.queue[t.Number]
 	delete(e.queue, t.Number)
-	slices.Sort(handles)
-	for _, h := range handles {
+	slices.Sort(numericIDs)
+	for _, h := range numericIDs {
 		x := e.instances.Get(h)
 		switch {
 		case x == nil || x.queuedTick != t.Number: // removed or rescheduled
@@ -308,27 +310,28 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	return out
 }
 
+// maxPreallocatedTransitions caps the initial capacity of a tick's list of verdict changes.
 const maxPreallocatedTransitions = 1000
 
 // scheduleHorizon is the furthest ahead, in seconds, that an instance's evaluation is scheduled.
 const scheduleHorizon = 4 * 3600
 
 // evaluate applies evidence to one instance and appends its transition, if any, to out.
-func (e *Evaluator) evaluate(handle uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
+func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
 	if x.state.EvaluatedAt >= e.now { // already covered by a recorded transition or EjectEarly
 		if x.dueTick <= e.now {
-			e.schedule(handle, x, x.state.EvaluatedAt+1)
+			e.schedule(numericID, x, x.state.EvaluatedAt+1)
 		}
 		return out
 	}
 	s := x.service
 	wasReady := x.state.Ready
-	ch, changed, due := x.state.Advance(s.params, ev, x.lifecycle(), e.now)
+	ch, changed, due := x.state.Advance(s.params, ev, x.forcedEjection(), e.now)
 	if x.dueTick <= e.now {
 		x.dueTick = 0
 	}
 	if due <= e.now+scheduleHorizon {
-		e.schedule(handle, x, max(due, e.now+1))
+		e.schedule(numericID, x, max(due, e.now+1))
 	}
 	if !changed {
 		return out
@@ -341,18 +344,17 @@ func (e *Evaluator) evaluate(handle uint32, x *instance, ev eligibility.Evidence
 	ready := !wasReady && x.state.Ready
 	x.record.EverReady = x.record.EverReady || ready
 	return append(out, Transition{
-		Service: s.name, Instance: x.record.ID, Handle: handle, Tick: e.now, Change: ch,
+		Service: s.name, Instance: x.record.ID, NumericID: numericID, Tick: e.now, Change: ch,
 		State: x.state, FirstReady: ready, params: s.params,
 	})
 }
 
-// lifecycle returns whether the instance exited, lost its lease or was ejected by an operator.
-func (x *instance) lifecycle() eligibility.ForcedEjection {
+// forcedEjection returns the conditions, such as an exit, that eject the instance despite its health.
+func (x *instance) forcedEjection() eligibility.ForcedEjection {
 	return eligibility.ForcedEjection{Exited: x.record.Gone, LeaseExpired: x.record.Expired, OperatorEjected: x.overridden}
 }
 
-// TakeDirty returns the sorted names of the services whose views may have changed since the last
-// call.
+// TakeDirty returns the services whose views may have changed since the last call, sorted.
 func (e *Evaluator) TakeDirty() []string {
 	names := slices.Sorted(maps.Keys(e.dirty))
 	clear(e.dirty)

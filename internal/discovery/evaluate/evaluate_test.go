@@ -47,7 +47,7 @@ func newPipeline(n int, zones ...string) *pipeline {
 func (p *pipeline) addInstance(row registry.Instance) registry.Instance {
 	row, _ = p.reg.Put(row)
 	p.SetInstance(row, nil)
-	p.ingest.SetInstance(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
+	p.ingest.SetInstance(evidence.Instance{NumericID: row.NumericID, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
 	return row
 }
 
@@ -64,7 +64,7 @@ func (p *pipeline) tick() []Transition {
 func (p *pipeline) probeAll(r func(registry.Instance) eligibility.ProbeResult) {
 	for _, x := range p.reg.ByService("s") {
 		for prober := range uint32(2) {
-			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: r(x)}})
+			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.NumericID, Result: r(x)}})
 		}
 	}
 }
@@ -224,24 +224,24 @@ func TestTransition_ReadyIsSetOnce(t *testing.T) {
 		}
 	}
 	if ready != 1 {
-		t.Errorf("%d transitions have Ready set, want 1", ready)
+		t.Errorf("%d transitions have FirstReady set, want 1", ready)
 	}
 }
 
 // feedRandomEvidence feeds random probe results, outcomes and self-reports to p.
 func feedRandomEvidence(t *rapid.T, p *pipeline) {
-	reporters := []*evidence.Reporter{evidence.NewReporter("x"), evidence.NewReporter("y"), evidence.NewReporter("z")}
+	reporters := []*evidence.ClientStream{evidence.NewClientStream("x"), evidence.NewClientStream("y"), evidence.NewClientStream("z")}
 	rows := p.reg.ByService("s")
 	for i := range rapid.IntRange(1, 60).Draw(t, "seconds") {
 		for range rapid.IntRange(0, 4).Draw(t, "events") {
 			x := rows[rapid.IntRange(0, len(rows)-1).Draw(t, "instance")]
 			switch rapid.IntRange(0, 4).Draw(t, "class") {
 			case 0:
-				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.ProbeResult(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
+				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.NumericID, Result: eligibility.ProbeResult(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
 			case 1:
 				r := reporters[rapid.IntRange(0, 2).Draw(t, "reporter")]
 				failed := rapid.Uint32Range(0, 30).Draw(t, "failed")
-				row := outcome.InstanceCounts{Instance: x.Handle, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
+				row := outcome.InstanceCounts{Instance: x.NumericID, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
 				p.ingest.AddOutcomes(r, evidence.Batch{
 					Sequence: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Instances: []outcome.InstanceCounts{row},
 					Caller: outcome.Caller{Zone: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "zone"), Revision: rapid.SampledFrom([]string{"", "v1", "v2"}).Draw(t, "revision")},
@@ -250,11 +250,11 @@ func feedRandomEvidence(t *rapid.T, p *pipeline) {
 				p.applyEarly()
 			case 4: // a hard failure, applied mid-tick
 				for prober := range uint32(2) {
-					p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.Refused}})
+					p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.NumericID, Result: eligibility.Refused}})
 				}
 				p.applyEarly()
 			case 2:
-				p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")})
+				p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")})
 			}
 		}
 		p.tick()
@@ -268,7 +268,7 @@ func TestRebuild_RestoresVerdicts(t *testing.T) {
 		// A new leader has the registry, each instance's last transition and the emitted ticks.
 		last := map[uint32]*eligibility.State{}
 		for _, tr := range p.history {
-			last[tr.Handle] = &tr.State
+			last[tr.NumericID] = &tr.State
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
 		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
@@ -298,7 +298,7 @@ func TestAdvance_IsDeterministic(t *testing.T) {
 			other.Advance(tick)
 		}
 		for _, row := range rows {
-			if d := cmp.Diff(p.instances.Get(row.Handle).state, other.instances.Get(row.Handle).state); d != "" {
+			if d := cmp.Diff(p.instances.Get(row.NumericID).state, other.instances.Get(row.NumericID).state); d != "" {
 				t.Fatal(d)
 			}
 		}

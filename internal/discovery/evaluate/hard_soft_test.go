@@ -18,7 +18,7 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 			for i := range 3 {
 				p.run(60, good)
 				p.run(30, func(x registry.Instance) eligibility.ProbeResult {
-					if x.Handle == uint32(i+1) {
+					if x.NumericID == uint32(i+1) {
 						return bad
 					}
 					return eligibility.Good
@@ -28,7 +28,7 @@ func TestHardAndSoftFailures_HaveSameEffects(t *testing.T) {
 		p.run(120, good)
 		l.trips = len(p.Publish("s", true).ActivatedGuards)
 		out := func(x registry.Instance) eligibility.ProbeResult {
-			if x.Handle <= 3 {
+			if x.NumericID <= 3 {
 				return bad
 			}
 			return eligibility.Good

@@ -30,7 +30,7 @@ func TestOutliers_ExplainNamesBlocker(t *testing.T) {
 		eligibility.TooFewResults:  {4, simClient{"gateway/g", 1, failFirst(1, 1, 0)}},
 		eligibility.NoPeers:        {1, simClient{"gateway/g", 80, failFirst(1, 1, 0)}},
 		eligibility.PeersFailToo:   {4, simClient{"gateway/g", 80, failFirst(4, 1, 0)}},
-		eligibility.SingleWorkload: {4, simClient{"service/w", 80, failFirst(1, 1, 0)}},
+		eligibility.SingleClient:   {4, simClient{"service/w", 80, failFirst(1, 1, 0)}},
 	} {
 		s := newSimulation(t.Name(), c.size, c.client)
 		s.advance(20)

@@ -55,7 +55,7 @@ func TestReadmission_RecoveredInstanceReturns(t *testing.T) {
 func TestReadmission_FailedProbesDoNotCancelHalfOpen(t *testing.T) {
 	s := startHalfOpen(t)
 	s.run(30, func(x registry.Instance) eligibility.ProbeResult {
-		if x.Handle == 1 {
+		if x.NumericID == 1 {
 			return eligibility.Failed
 		}
 		return eligibility.Good

@@ -20,7 +20,7 @@ func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
 	rows[0].Gone, rows[1].Terminating = true, true
 	p.ApplyExit(rows[0])
 	p.SetInstance(rows[1], nil)
-	p.SetOperatorEjected(rows[2].Handle, true)
+	p.SetOperatorEjected(rows[2].NumericID, true)
 	p.SetAttributes("s", view.Attributes{Protocol: view.GRPC, Labels: map[string]string{"a": "b"}})
 	for range 10 {
 		p.probeAll(func(x registry.Instance) eligibility.ProbeResult {

@@ -77,12 +77,13 @@ func DryRun(past History, proposed eligibility.Contract) ReplayResult {
 // Replay recomputes a service's past verdicts, using the health contracts in effect at the time.
 func Replay(past History) ReplayResult { return runReplay(replayer{History: past}) }
 
-func runReplay(run replayer) ReplayResult {
-	run.setUp()
-	for n := run.startTick; n <= run.LastTick; n++ {
-		run.step(n)
+// runReplay recomputes a service's past verdicts from the recorded evidence in r.
+func runReplay(r replayer) ReplayResult {
+	r.setUp()
+	for n := r.startTick; n <= r.LastTick; n++ {
+		r.step(n)
 	}
-	return run.result
+	return r.result
 }
 
 // replayer runs a service's recorded evidence through a new Evaluator.
@@ -161,7 +162,7 @@ func (t *replayer) step(tickNumber int64) {
 	}
 	for _, f := range t.snapshotsByTick[tickNumber] {
 		t.eval.SetInstance(f.Instance, nil)
-		t.eval.SetOperatorEjected(f.Instance.Handle, f.OperatorEjected)
+		t.eval.SetOperatorEjected(f.Instance.NumericID, f.OperatorEjected)
 	}
 	tick := t.evidenceByTick[tickNumber]
 	tick.Number = tickNumber
@@ -218,7 +219,7 @@ func (e *Evaluator) Registrations(name string) (out []Registration) {
 	for _, x := range e.instancesOf(name) {
 		out = append(out, Registration{x.record, x.state.RegisteredAt})
 	}
-	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.Handle, b.Handle) })
+	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.NumericID, b.NumericID) })
 	return out
 }
 
@@ -228,7 +229,7 @@ func (e *Evaluator) Registrations(name string) (out []Registration) {
 func Rebuild(e *Evaluator, instances []registry.Instance, savedStates map[uint32]*eligibility.State, ticks []evidence.Tick) {
 	slices.SortFunc(ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
 	for _, row := range instances {
-		e.SetInstance(row, savedStates[row.Handle])
+		e.SetInstance(row, savedStates[row.NumericID])
 	}
 	for _, t := range ticks {
 		e.Advance(t)

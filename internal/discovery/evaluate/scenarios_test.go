@@ -15,17 +15,17 @@ import (
 // callers are reporters that call every instance each second.
 type callers struct {
 	*pipeline
-	reporters []*evidence.Reporter
+	reporters []*evidence.ClientStream
 	sequence  uint64
 }
 
 func (p *pipeline) newCallers(n int) *callers {
 	c := &callers{pipeline: p}
 	for i := range n {
-		c.reporters = append(c.reporters, evidence.NewReporter(fmt.Sprint("caller ", i)))
+		c.reporters = append(c.reporters, evidence.NewClientStream(fmt.Sprint("caller ", i)))
 	}
 	if n == 1 { // only a gateway can eject an instance on its own
-		c.reporters[0] = evidence.NewReporter("gateway/g")
+		c.reporters[0] = evidence.NewClientStream("gateway/g")
 	}
 	return c
 }
@@ -43,11 +43,11 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 			for _, x := range c.inRotation() {
 				failed := 0
 				for k := range per { // spread evenly over the seconds
-					if at := (int(c.sequence)*per + k + r*37 + int(x.Handle)*11) * 61; at%100 < share(r, x) {
+					if at := (int(c.sequence)*per + k + r*37 + int(x.NumericID)*11) * 61; at%100 < share(r, x) {
 						failed++
 					}
 				}
-				b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
+				b.Instances = append(b.Instances, outcome.InstanceCounts{Instance: x.NumericID, OK: uint32(per - failed), Failed: uint32(failed)})
 			}
 			c.ingest.AddOutcomes(reporter, b)
 		}
@@ -131,7 +131,7 @@ func TestOutcomes_FloodingCallerCannotEject(t *testing.T) {
 	p := newPipeline(3, "a")
 	c := p.newCallers(20)
 	c.call(30, 1, noFailures)
-	malicious := evidence.NewReporter("liar")
+	malicious := evidence.NewClientStream("liar")
 	for i := range uint64(60) {
 		p.ingest.AddOutcomes(malicious, evidence.Batch{Sequence: i + 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
 		c.call(1, 1, noFailures)
@@ -170,7 +170,7 @@ func TestGuard_FleetWideUnreadyTripsEveryZone(t *testing.T) {
 	p.run(60, good)
 	p.published(t)
 	for _, x := range p.reg.ByService("s") {
-		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{})
+		p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{})
 	}
 	p.tick()
 	out := p.Publish("s", false)
@@ -192,7 +192,7 @@ func TestGuard_ServesQuarantinedFleet(t *testing.T) {
 		for _, ready := range []bool{false, true} {
 			for i := range 50 {
 				for _, x := range p.reg.ByService("s") {
-					p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: ready})
+					p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: ready})
 				}
 				if i%5 == 0 {
 					p.probeAll(good)
@@ -244,12 +244,12 @@ func TestGuard_ServesSoleUnhealthyInstance(t *testing.T) {
 func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
 	p := newPipeline(0)
 	only := contract
-	only.Profile = eligibility.Profile{Outcomes: true}
+	only.Profile = eligibility.SignalSet{Outcomes: true}
 	p.SetService("s", only, assemble.GuardPolicy{})
 	for i := range 3 {
 		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.Static, EverReady: true})
 		p.SetInstance(row, nil)
-		p.ingest.SetInstance(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: "s", Profile: only.Profile})
+		p.ingest.SetInstance(evidence.Instance{NumericID: row.NumericID, ID: row.ID, Service: "s", Profile: only.Profile})
 	}
 	p.run(300, nil)
 	v := p.published(t)
@@ -276,7 +276,7 @@ func TestDependency_SharedOnlyLowersWeights(t *testing.T) {
 	p.run(60, good)
 	for range 60 {
 		for _, x := range p.reg.ByService("s") {
-			p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
+			p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
 		}
 		p.run(1, good)
 	}
@@ -296,7 +296,7 @@ func TestDependency_MisdeclaredCannotDrainService(t *testing.T) {
 	p.run(60, good)
 	p.published(t)
 	for _, x := range p.reg.ByService("s") {
-		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
+		p.ingest.AddSelfReport(x.NumericID, x.NumericID, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
 	}
 	p.tick()
 	if n := p.published(t).InRotation(); n != 6 {

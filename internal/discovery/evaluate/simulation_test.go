@@ -24,7 +24,7 @@ type simClient struct {
 type simulation struct {
 	*pipeline
 	clients   []simClient
-	reporters []*evidence.Reporter
+	reporters []*evidence.ClientStream
 	backlog   []float64 // the fraction of a request that each client has yet to send
 	random    *rand.Rand
 	size      int
@@ -47,7 +47,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 		ejected: map[int]int{}, degraded: map[int]bool{}, halfOpenStart: map[int]int{},
 	}
 	for _, c := range clients {
-		s.reporters = append(s.reporters, evidence.NewReporter(c.identity))
+		s.reporters = append(s.reporters, evidence.NewClientStream(c.identity))
 		s.backlog = append(s.backlog, s.random.Float64())
 	}
 	s.run(1, good)
@@ -71,7 +71,7 @@ func (s *simulation) advance(seconds int) {
 		s.elapsed++
 		for _, tr := range s.Advance(s.ingest.EndTick()) {
 			s.history = append(s.history, tr)
-			i := int(tr.Handle) - 1
+			i := int(tr.NumericID) - 1
 			if tr.To == eligibility.Ineligible && s.ejected[i] == 0 {
 				s.ejected[i] = s.elapsed
 			}

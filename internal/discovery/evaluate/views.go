@@ -13,17 +13,16 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// PublishResult is a service's view after [Evaluator.Publish], and how it changed. The embedded
-// Result is the view with no changes deferred, and the fraction guard's results.
+// PublishResult is a service's view after [Evaluator.Publish], and how it changed.
 type PublishResult struct {
-	View *view.Service
+	View *view.Service // the view to send to clients
 	// Changed reports whether View is a new version.
 	Changed bool
 	Kind    viewdiff.ChangeKind
 	// Deferred reports that non-urgent changes were left out. The caller must publish them within a
 	// second, by calling Publish with includeNonUrgent=true.
-	Deferred bool
-	assemble.Result
+	Deferred        bool
+	assemble.Result // fraction guard status and other details from building the view
 }
 
 // Publish updates a service's view. Urgent changes, which move traffic away from failures, are always
@@ -35,7 +34,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	out := PublishResult{Result: s.assemble()}
 	target := &out.Result.View
-	target.Empty = target.Empty || (s.removalConfirmed || s.evicted) && len(target.Endpoints) == 0
+	target.Empty = target.Empty || (s.removalConfirmed || s.awaitingReplacements) && len(target.Endpoints) == 0
 	// The new attributes are set last, so that the digests below compare only the other content.
 	if s.published != nil {
 		target.Attributes = s.published.Attributes
@@ -91,11 +90,11 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	return out
 }
 
-// SetEvicted records whether a service is waiting to replace instances from a revoked or retired
-// host. While it is, clients accept an empty view, so that they stop calling that host.
-func (e *Evaluator) SetEvicted(name string, evicted bool) {
-	if s := e.services[name]; s != nil && s.evicted != evicted {
-		s.evicted, s.routeChanged = evicted, true
+// SetAwaitingReplacements records whether a service is waiting to replace instances on a revoked or
+// retired host. While it is, clients accept an empty view, so that they stop calling that host.
+func (e *Evaluator) SetAwaitingReplacements(name string, awaiting bool) {
+	if s := e.services[name]; s != nil && s.awaitingReplacements != awaiting {
+		s.awaitingReplacements, s.routeChanged = awaiting, true
 		e.MarkDirty(name)
 	}
 }
@@ -165,7 +164,7 @@ func (s *service) isRemovalPlanned(id string) bool {
 	return row.Terminating || !routed
 }
 
-// deferRemovals remembers which endpoints are leaving on purpose but stay published for now.
+// deferRemovals records the planned endpoint removals that must wait for a non-urgent view update.
 func (s *service) deferRemovals(removed []view.Endpoint) {
 	for _, e := range removed {
 		if e.InRotation() && s.isRemovalPlanned(e.ID) && !s.exited(e.ID) {
@@ -192,26 +191,26 @@ func (s *service) exited(id string) bool {
 
 // service holds a service's instances, its settings and its published view.
 type service struct {
-	name         string
-	params       *eligibility.Params
-	profileSince int64 // tick at which the capability profile last changed
-	assembler    assemble.Assembler
-	route        routetable.Route
-	hasRoute     bool // SetRoute has been called
-	policyAttrs  view.Attributes
-	region       string
-	tags         []view.Tag
-	shares       []view.Share
-	instances    []*instance         // sorted by ID in refreshViewInputs
-	viewInputs   []assemble.Instance // cached endpoint and health of each element of instances
-	needsRebuild bool                // the set of instances or the contract changed
-	routeChanged bool
-	stale        []*instance // instances whose element of viewInputs is out of date
-	published    *view.Service
-	deferredIDs  map[string]bool // IDs of instances whose planned removal is not published yet
+	name             string
+	params           *eligibility.Params // thresholds from the health contract
+	signalsChangedAt int64               // tick at which the set of enabled health signals last changed
+	assembler        assemble.Assembler
+	route            routetable.Route
+	hasRoute         bool // SetRoute has been called
+	policyAttrs      view.Attributes
+	region           string
+	tags             []view.Tag
+	shares           []view.Share        // the route's traffic split
+	instances        []*instance         // sorted by ID in refreshViewInputs
+	viewInputs       []assemble.Instance // cached endpoint and health of each element of instances
+	needsRebuild     bool                // the set of instances or the contract changed
+	routeChanged     bool
+	stale            []*instance // instances whose element of viewInputs is out of date
+	published        *view.Service
+	deferredIDs      map[string]bool // IDs of instances whose planned removal is not published yet
 
-	removalConfirmed bool // an instance is verified to be gone, so the view may be empty
-	evicted          bool // instances on a revoked or retired host are not replaced yet
+	removalConfirmed     bool // an instance is verified to be gone, so the view may be empty
+	awaitingReplacements bool // instances on a revoked or retired host are not replaced yet
 }
 
 // invalidate marks an instance as changed, so that the next view recomputes its endpoint.
@@ -283,7 +282,7 @@ type InstanceStatus struct {
 	Ramp             int   // fraction of Weight that slow start allows, in thousandths
 	Explanation      eligibility.Explanation
 	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
-	Confidence       eligibility.Confidence
+	Freshness        eligibility.Freshness
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
 }
 
@@ -302,8 +301,8 @@ func (e *Evaluator) Statuses(name string) []InstanceStatus {
 }
 
 // Status returns an instance's status, and whether the instance exists.
-func (e *Evaluator) Status(handle uint32) (InstanceStatus, bool) {
-	x := e.instances.Get(handle)
+func (e *Evaluator) Status(numericID uint32) (InstanceStatus, bool) {
+	x := e.instances.Get(numericID)
 	if x == nil {
 		return InstanceStatus{}, false
 	}
@@ -314,7 +313,7 @@ func (e *Evaluator) status(s *service, x *instance) InstanceStatus {
 	st := InstanceStatus{
 		Instance: x.record, Verdict: viewVerdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
 		Weight: int(x.state.Weight), Ramp: int(x.state.SlowStartWeight(s.params)), Explanation: x.state.Explain(s.params, e.now), Flaps: x.state.RecentFlaps(e.now),
-		Confidence: x.state.Confidence(s.params, e.now),
+		Freshness: x.state.Freshness(s.params, e.now),
 	}
 	if x.state.Quarantine.Until > e.now {
 		st.QuarantinedUntil = x.state.Quarantine.Until
@@ -382,17 +381,16 @@ func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 	return stale, inRotation
 }
 
-// ReceivedSignals returns the kinds of evidence ever received for a service's instances. conclusive
-// is true if an instance has run long enough under the current capability profile for every kind to
-// arrive.
-func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclusive bool) {
+// ReceivedSignals returns the health signals ever received for a service's instances. conclusive is
+// true if an instance has run long enough for every enabled signal to arrive.
+func (e *Evaluator) ReceivedSignals(name string) (p eligibility.SignalSet, conclusive bool) {
 	s := e.services[name]
 	if s == nil {
 		return p, false
 	}
 	for _, x := range s.instances {
 		p = p.With(x.state.ReceivedSignals())
-		from := max(x.state.RegisteredAt, s.profileSince)
+		from := max(x.state.RegisteredAt, s.signalsChangedAt)
 		conclusive = conclusive || x.record.Listening && !x.record.Terminating && !x.record.Gone && e.now-from > int64(s.params.StaleAfter)
 	}
 	return p, conclusive

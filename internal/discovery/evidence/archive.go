@@ -21,7 +21,7 @@ type Archive struct {
 
 	mu           sync.Mutex
 	pending      []Tick
-	instances    HandleMap[InstanceRef] // instances in the pending ticks
+	instances    IDMap[InstanceRef] // instances in the pending ticks
 	droppedTicks uint64
 	sinceFlush   int // ticks added since a flush was last due
 }
@@ -39,7 +39,7 @@ func NewArchive(b bucket.Bucket, storeID string) *Archive {
 
 // Add buffers one tick's evidence and reports whether Flush is due. lookup resolves numeric instance
 // IDs.
-func (a *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bool {
+func (a *Archive) Add(t Tick, lookup func(numericID uint32) (InstanceRef, bool)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, r := range t.Instances {
@@ -88,7 +88,7 @@ func (a *Archive) Flush(ctx context.Context) error {
 	if err := s.Encode(&b); err != nil {
 		return err
 	}
-	name := segmentName(a.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
+	name := archiveFileName(a.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
 	if _, err := a.bucket.Put(ctx, name, &b, false); err != nil {
 		return fmt.Errorf("cannot store health data: %w", err)
 	}
@@ -100,16 +100,16 @@ func (a *Archive) Flush(ctx context.Context) error {
 	}
 	a.pending = append([]Tick(nil), a.pending...)
 	left := a.instancesIn(a.pending) // ticks added during the write
-	a.instances = HandleMap[InstanceRef]{}
+	a.instances = IDMap[InstanceRef]{}
 	for _, n := range left {
-		a.instances.Set(n.Handle, &n)
+		a.instances.Set(n.NumericID, &n)
 	}
 	return nil
 }
 
 // instancesIn returns the instances that appear in ticks. The caller holds a.mu.
 func (a *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
-	var seen HandleMap[InstanceRef]
+	var seen IDMap[InstanceRef]
 	for _, t := range ticks {
 		for _, r := range t.Instances {
 			if n := a.instances.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
@@ -121,12 +121,12 @@ func (a *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
 	return out
 }
 
-func segmentName(prefix string, first, last int64) string {
-	return fmt.Sprintf("%s%020d-%020d", prefix, first, last)
+func archiveFileName(prefix string, firstTick, lastTick int64) string {
+	return fmt.Sprintf("%s%020d-%020d", prefix, firstTick, lastTick)
 }
 
-// parseSegmentName returns the first and last tick numbers in an archive file's name.
-func parseSegmentName(name, prefix string) (first, last int64, ok bool) {
+// parseArchiveFileName returns the first and last tick numbers in an archive file's name.
+func parseArchiveFileName(name, prefix string) (first, last int64, ok bool) {
 	a, b, found := strings.Cut(strings.TrimPrefix(name, prefix), "-")
 	first, errA := strconv.ParseInt(a, 10, 64)
 	last, errB := strconv.ParseInt(b, 10, 64)
@@ -149,7 +149,7 @@ func (a *Archive) LastTick(ctx context.Context) (last int64, err error) {
 		return 0, fmt.Errorf("cannot list health data files: %w", err)
 	}
 	for _, info := range list {
-		if _, at, ok := parseSegmentName(info.Name, a.prefix); ok {
+		if _, at, ok := parseArchiveFileName(info.Name, a.prefix); ok {
 			last = max(last, at)
 		}
 	}
@@ -166,7 +166,7 @@ func (a *Archive) Load(ctx context.Context, cutoffTick int64) (LoadResult, error
 	}
 	var errs []error
 	for _, info := range list {
-		_, last, ok := parseSegmentName(info.Name, a.prefix)
+		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
 		if !ok {
 			continue
 		}
@@ -180,7 +180,7 @@ func (a *Archive) Load(ctx context.Context, cutoffTick int64) (LoadResult, error
 			continue
 		}
 		for _, n := range s.Instances {
-			out.Instances[n.Handle] = n
+			out.Instances[n.NumericID] = n
 		}
 		for _, t := range s.Ticks {
 			if t.Number > cutoffTick {
@@ -216,7 +216,7 @@ func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
 		size += info.Size
 	}
 	for _, info := range list { // sorted by name, so oldest first
-		_, last, ok := parseSegmentName(info.Name, a.prefix)
+		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
 		if !ok || last >= cutoffTick && size <= maxBytes {
 			continue
 		}
@@ -241,7 +241,7 @@ func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service str
 	}
 	errs := []error{err}
 	for _, info := range list {
-		_, last, ok := parseSegmentName(info.Name, a.prefix)
+		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
 		if !ok || last <= cutoffTick {
 			continue
 		}
@@ -265,7 +265,7 @@ func (o *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTi
 	inService := map[uint32]bool{}
 	for _, n := range instances {
 		if n.Service == service {
-			inService[n.Handle], o.Instances[n.Handle] = true, n
+			inService[n.NumericID], o.Instances[n.NumericID] = true, n
 		}
 	}
 	for _, t := range ticks {

@@ -23,7 +23,7 @@ func newTestArchive(t *testing.T) (*Archive, *dir.Bucket) {
 }
 
 func lookupRef(h uint32) (InstanceRef, bool) {
-	return InstanceRef{Handle: h, ID: "x", Service: "s"}, true
+	return InstanceRef{NumericID: h, ID: "x", Service: "s"}, true
 }
 
 // fill adds the sample segment's ticks the given number of times, flushing when due.
@@ -63,7 +63,7 @@ func TestArchive_LoadsInOrder(t *testing.T) {
 func TestArchive_SkipsAndReportsCorruptSegment(t *testing.T) {
 	k, b := newTestArchive(t)
 	fill(t, k, 3)
-	torn := segmentName("evidence/i/", 31, 60)
+	torn := archiveFileName("evidence/i/", 31, 60)
 	r, _, err := b.Open(t.Context(), torn)
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func TestArchive_DropsOldestDuringOutage(t *testing.T) {
 		}
 	}
 	if k.DroppedTicks() != 50 {
-		t.Errorf("Dropped = %d, want 50", k.DroppedTicks())
+		t.Errorf("DroppedTicks = %d, want 50", k.DroppedTicks())
 	}
 	k.bucket = b
 	if err := k.Flush(t.Context()); err != nil {
@@ -152,7 +152,7 @@ func TestArchive_TrimsByAgeAndSize(t *testing.T) {
 	if err := k.Trim(t.Context(), 0, list[1].Size+list[2].Size); err != nil {
 		t.Fatal(err)
 	}
-	if list, err = b.List(t.Context(), "evidence/i/"); err != nil || len(list) != 2 || list[0].Name != segmentName("evidence/i/", 91, 120) {
+	if list, err = b.List(t.Context(), "evidence/i/"); err != nil || len(list) != 2 || list[0].Name != archiveFileName("evidence/i/", 91, 120) {
 		t.Errorf("by size: %v, %v; want the two newest", list, err)
 	}
 }

@@ -27,19 +27,20 @@ type callerGroup struct {
 	blamedUntil int64                          // tick after which the blame expires
 }
 
-// groupCounts holds one tick's outcomes from the callers in one zone or revision.
+// groupCounts holds one tick's outcomes from the callers in one zone or revision. A caller counts as
+// affected if at least half of its requests to the service failed.
 type groupCounts struct {
 	tick int64
 	outcome.Tally
-	called      int               // instances that the failing callers sent requests to
-	failing     int               // called instances that failed at least half of those requests
-	okForOthers int               // failing instances that served other callers well
-	failingSet  outcome.ClientSet // approximate set of the failing instances
+	calledInstances  int               // instances that received requests from affected callers
+	failingInstances int               // instances that failed at least half of the affected callers' requests
+	okForOthers      int               // failing instances that served other callers well
+	failingSet       outcome.ClientSet // hashed IDs of the failing instances; ClientSet serves as a generic set
 }
 
 func (t *groupCounts) add(o *groupCounts) {
 	t.Tally.Add(&o.Tally)
-	t.called, t.failing, t.okForOthers = t.called+o.called, t.failing+o.failing, t.okForOthers+o.okForOthers
+	t.calledInstances, t.failingInstances, t.okForOthers = t.calledInstances+o.calledInstances, t.failingInstances+o.failingInstances, t.okForOthers+o.okForOthers
 	t.failingSet |= o.failingSet
 }
 
@@ -57,10 +58,10 @@ func (g *callerGroup) countsAt(tick int64) *groupCounts {
 // callers.
 func (g *callerGroup) observe(instanceID uint32, groupOutcomes *outcome.CallerOutcomes, allOutcomes outcome.Outcomes, now int64) {
 	t, n := g.countsAt(now), groupOutcomes.OK+groupOutcomes.Failed
-	if t.called++; 2*groupOutcomes.Failed < n {
+	if t.calledInstances++; 2*groupOutcomes.Failed < n {
 		return
 	}
-	t.failing++
+	t.failingInstances++
 	t.failingSet = t.failingSet.With(uint64(instanceID))
 	others, failed := allOutcomes.OK+allOutcomes.Failed-n, allOutcomes.Failed-groupOutcomes.Failed
 	if others > 0 && 4*failed <= others {
@@ -80,7 +81,7 @@ func (g *callerGroup) failsEverywhere(now int64) bool {
 			sum.add(t)
 		}
 	}
-	return sum.Results >= minAttributionResults && 2*sum.Failed >= sum.Results && 4*sum.failing >= 3*sum.called && 2*sum.okForOthers >= sum.failing &&
+	return sum.Results >= minAttributionResults && 2*sum.Failed >= sum.Results && 4*sum.failingInstances >= 3*sum.calledInstances && 2*sum.okForOthers >= sum.failingInstances &&
 		sum.failingSet.Count() >= 2 && 2*sum.Tally.Failing.Count() > sum.Reporters.Count()
 }
 
@@ -126,7 +127,7 @@ func (in *Collector) observeGroups(o *instanceBuffer) {
 			p := &o.breakdown[dim][i]
 			at := slices.IndexFunc(o.service.groups[dim], func(g *callerGroup) bool { return g.caller == p.Caller })
 			if at >= 0 && p.OK+p.Failed > 0 {
-				o.service.groups[dim][at].observe(o.Handle, p, all, in.tick)
+				o.service.groups[dim][at].observe(o.NumericID, p, all, in.tick)
 			}
 		}
 	}
@@ -149,9 +150,8 @@ func (in *Collector) attributeFailures(s *service) {
 	}
 }
 
-// mergeBreakdown adds the outcomes that were kept per client zone or revision to the instance's
-// total. It skips the zones or revisions that are blamed for their own failures, and returns their
-// counts.
+// mergeBreakdown adds the outcomes kept per client zone or revision to the instance's total. It
+// leaves out the outcomes of faulty clients, and returns their counts.
 func (o *instanceBuffer) mergeBreakdown(now int64) (excluded outcome.Counts) {
 	if len(o.breakdown[outcome.ByZone]) == 0 {
 		return excluded
@@ -227,7 +227,8 @@ func (o *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.Caller
 }
 
 // mayBeCallerFault reports whether the instance's refused connections may be caused by a problem in
-// one client zone or revision. refusals is the result of countExclusiveRefusals.
+// one client zone or revision. refusals counts, for each of those, the instances that refused only
+// it.
 func (o *instanceBuffer) mayBeCallerFault(refusals map[groupKey]int, now int64) bool {
 	if slices.ContainsFunc(o.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false

@@ -15,11 +15,11 @@ import (
 // reportFromZones simulates n ticks in which one caller per zone calls every instance. All requests from zone
 // bad fail.
 func reportFromZones(in *Collector, instances uint32, from, n int, bad string, names ...string) (ticks []Tick) {
-	reporters := map[string]*Reporter{}
+	reporters := map[string]*ClientStream{}
 	for i := range n {
 		for _, zone := range names {
 			if reporters[zone] == nil {
-				reporters[zone] = NewReporter(zone)
+				reporters[zone] = NewClientStream(zone)
 			}
 			b := Batch{Sequence: uint64(from + i), Caller: outcome.Caller{Zone: zone}}
 			for h := range instances {
@@ -46,7 +46,7 @@ func TestAttribution_ExcludesFailingCallerZone(t *testing.T) {
 				t.Errorf("tick %d: %s", tick.Number, d)
 			}
 			for _, o := range e.Outcomes {
-				if o.Failed != 0 || o.Expected != 0 || o.Failing != 0 || o.Compared != o.OK {
+				if o.Failed != 0 || o.ExpectedMilliFailures != 0 || o.Failing != 0 || o.Compared != o.OK {
 					t.Errorf("tick %d: outcomes = %+v, want only successes", tick.Number, o)
 				}
 			}
@@ -59,10 +59,10 @@ func TestAttribution_ExcludesFailingCallerZone(t *testing.T) {
 
 func TestAttribution_BoundsLabelCardinality(t *testing.T) {
 	in := newIngest(2)
-	r := NewReporter("another")
+	r := NewClientStream("another")
 	for i := range 4 * outcome.MaxBatches {
 		for k := range 1000 {
-			in.AddOutcomes(NewReporter("liar"), Batch{Sequence: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
+			in.AddOutcomes(NewClientStream("liar"), Batch{Sequence: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
 		}
 		for h := range uint32(2) {
 			o := in.instances.Get(h + 1)
@@ -114,7 +114,7 @@ func TestSegment_RoundTripsCallerFaults(t *testing.T) {
 
 func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 	in := newIngest(2)
-	r := NewReporter("gateway/g1")
+	r := NewClientStream("gateway/g1")
 	var ticks []Tick
 	for n := range uint64(12) {
 		in.AddOutcomes(r, Batch{Sequence: n + 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
@@ -154,13 +154,13 @@ func TestAddMerged_DiscardsInconsistentPartition(t *testing.T) {
 	for name, parts := range cases {
 		in := newIngest(1)
 		partition := outcome.Partition{Zones: parts, Revisions: []outcome.Subtotal{part(1, x)}}
-		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Callers: []string{"a", "b"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: partition}}})
+		in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a", "b"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: partition}}})
 		if rows := in.EndTick().Instances; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
 			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
 		}
 	}
 	in := newIngest(1) // an invalid label and an out-of-range label index
-	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Callers: []string{"a\x00"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: outcome.Partition{Zones: []outcome.Subtotal{part(1, x)}, Revisions: []outcome.Subtotal{part(77, x)}}}}})
+	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 2, Labels: []string{"a\x00"}, Instances: []MergedOutcomes{{Instance: 1, Outcomes: x, Partition: outcome.Partition{Zones: []outcome.Subtotal{part(1, x)}, Revisions: []outcome.Subtotal{part(77, x)}}}}})
 	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Discarded()[outcome.Misnamed] != 1 {
 		t.Errorf("sealed %+v, discarded %v, want one failure and one invalid label", e, in.Discarded())
 	}
@@ -175,7 +175,7 @@ func FuzzCallers(f *testing.F) {
 		in := newIngest(4)
 		for number := uint64(1); len(text) >= 4; text, number = text[4:], number+1 {
 			c := outcome.Caller{Zone: fmt.Sprint(stem, text[0]%16), Revision: stem + string(text[:1])}
-			in.AddOutcomes(NewReporter(string(text[1:2])), Batch{Sequence: number, Caller: c, Instances: []outcome.InstanceCounts{
+			in.AddOutcomes(NewClientStream(string(text[1:2])), Batch{Sequence: number, Caller: c, Instances: []outcome.InstanceCounts{
 				{Instance: uint32(text[2]%4) + 1, OK: uint32(text[3] & 7), Failed: uint32(text[3] >> 3), Refused: 0}, {Instance: uint32(text[3]%4) + 1, OK: 0, Failed: uint32(text[1] & 7), Refused: 0},
 			}})
 			sums := map[uint32]outcome.Outcomes{}

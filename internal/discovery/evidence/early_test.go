@@ -14,7 +14,7 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	refuse := func(prober, h uint32) {
 		in.AddProbes(prober, []ProbeResult{{Instance: h, Result: eligibility.Refused}})
 	}
-	x := NewReporter("x")
+	x := NewClientStream("x")
 	in.AddOutcomes(x, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
 	refuse(1, 1)
 	refuse(1, 3)
@@ -43,8 +43,8 @@ func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
 	if !ok || len(late.Probes) != 1 || late.Probes[0].Prober != 2 || len(late.Outcomes) != 1 || late.Outcomes[0].Failed != 4 {
 		t.Errorf("next tick = %+v, want the later evidence", late)
 	}
-	if late.Outcomes[0].Compared != 4 || late.Outcomes[0].Expected != 0 {
-		t.Errorf("Compared = %d, Expected = %d, want 4, 0", late.Outcomes[0].Compared, late.Outcomes[0].Expected)
+	if late.Outcomes[0].Compared != 4 || late.Outcomes[0].ExpectedMilliFailures != 0 {
+		t.Errorf("Compared = %d, Expected = %d, want 4, 0", late.Outcomes[0].Compared, late.Outcomes[0].ExpectedMilliFailures)
 	}
 	if n := len(in.EndTick().Instances); n != 0 {
 		t.Errorf("idle tick has %d rows, want 0", n)

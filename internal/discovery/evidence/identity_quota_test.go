@@ -13,7 +13,7 @@ type streamGroup struct {
 	handles   map[string]uint32
 	merger    *outcome.Merger // nil if they report directly, without a relay
 	relay     RelayDeduplicator
-	reporters []*Reporter
+	reporters []*ClientStream
 	second    uint64
 }
 
@@ -25,7 +25,7 @@ func newStreamGroup(n int, relayed bool) *streamGroup {
 		c.merger = newMerger(serviceOf)
 	}
 	for range n {
-		c.reporters = append(c.reporters, NewReporter("caller/shop"))
+		c.reporters = append(c.reporters, NewClientStream("caller/shop"))
 	}
 	return c
 }
@@ -33,7 +33,7 @@ func newStreamGroup(n int, relayed bool) *streamGroup {
 // report submits one tick of observations from each stream and returns the emitted outcomes of a0.
 func (c *streamGroup) report(seen func(stream int) []outcome.Observation) (out outcome.Outcomes) {
 	c.second++
-	submit := func(r *Reporter, seen []outcome.Observation) {
+	submit := func(r *ClientStream, seen []outcome.Observation) {
 		if c.merger != nil {
 			c.merger.Add(&r.Stream, c.second, seen)
 			return

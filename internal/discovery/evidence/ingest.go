@@ -13,10 +13,10 @@ const successBatchTicks = 10
 
 // Instance describes an instance for which evidence is accepted.
 type Instance struct {
-	Handle  uint32 // numeric ID
-	ID      string
-	Service string
-	Profile eligibility.Profile
+	NumericID uint32
+	ID        string
+	Service   string
+	Profile   eligibility.SignalSet // the signals that the health contract enables
 	// The numeric IDs of the currently and previously assigned probers.
 	Probers, PreviousProbers []uint32
 }
@@ -25,7 +25,7 @@ type Instance struct {
 // concurrent use.
 type Collector struct {
 	mu             sync.Mutex
-	instances      HandleMap[instanceBuffer]
+	instances      IDMap[instanceBuffer]
 	services       map[string]*service // keyed by name; only services with instances
 	refused        []*instanceBuffer   // instances with refused connections, queued for EmitEarly
 	early          []InstanceEvidence  // evidence that EmitEarly emitted in this tick
@@ -34,9 +34,9 @@ type Collector struct {
 	probeInterval  int // seconds
 	tick           int64
 	firstTick      int64
-	scanID         uint64           // identifies the current scan of a client's report, to detect repeated instances
-	lastTickSize   int              // number of instances with evidence in the previous tick
-	scratch        []instanceCounts // reused by AddOutcomes
+	scanID         uint64         // identifies the current scan of a client's report, to detect repeated instances
+	lastTickSize   int            // number of instances with evidence in the previous tick
+	scratch        []cappedCounts // reused by AddOutcomes
 	labelOverflows uint64
 	discarded      map[outcome.DiscardReason]uint64
 	receivedBytes  map[string]uint64 // by type of report
@@ -45,16 +45,16 @@ type Collector struct {
 // instanceBuffer holds an instance's evidence until it is emitted in a [Tick].
 type instanceBuffer struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	lastScanID      uint64 // last scan of a client's report that saw the instance
-	service         *service
-	earlyTick       int64 // last tick whose evidence was emitted before the tick ended
-	selfReport      *eligibility.SelfReport
-	callerFault     *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
-	batchStart      int64                    // first tick of batchedSuccesses, or 0
-	unbatchedUntil  int64                    // successes are emitted without batching up to this tick
-	acceptsOutcomes bool                     // copy of Profile.Outcomes
-	dirty           bool
-	refused         bool // listed in Collector.refused
+	lastScanID        uint64 // detects an instance that appears twice in one client report
+	service           *service
+	earlyEjectionTick int64 // tick in which the instance was last ejected ahead of the regular evaluation
+	selfReport        *eligibility.SelfReport
+	callerFault       *eligibility.CallerFault // outcomes that were ignored because the clients are at fault
+	batchStart        int64                    // first tick of batchedSuccesses, or 0
+	unbatchedUntil    int64                    // successes are emitted without batching up to this tick
+	acceptsOutcomes   bool                     // copy of Profile.Outcomes
+	dirty             bool                     // queued for processing at the end of the tick
+	refused           bool                     // refused a connection, and is queued for immediate evaluation
 
 	// If either flag is set, the evidence is emitted in this tick. The flags save EndTick from reading
 	// routine probe results and self-reports.
@@ -64,7 +64,7 @@ type instanceBuffer struct {
 	outcomes         outcome.Outcomes                         // this tick's outcomes, except those in breakdown
 	stats            outcome.Accumulator                      // request statistics not emitted yet
 	breakdown        [outcome.NumDimensions]outcome.Breakdown // outcomes of failing clients, by their zone and revision
-	lastServiceTotal outcome.Counts                           // service.total when this instance last had outcomes
+	lastServiceTotal outcome.Counts                           // the service's request totals when this instance was last called
 	batchedSuccesses outcome.Outcomes                         // from earlier ticks, not emitted yet
 
 	Instance
@@ -85,16 +85,16 @@ type service struct {
 	name            string
 	instances       int
 	current         outcome.Counts                        // outcomes of the current tick
-	total           outcome.Counts                        // outcomes of finished ticks, except those ignored or emitted early
+	total           outcome.Counts                        // running sum over finished ticks; the baseline for comparing instances
 	groups          [outcome.NumDimensions][]*callerGroup // recent callers, by zone and by revision
 	lastUnlabeled   [outcome.NumDimensions]int64          // last tick with a caller of unknown zone or revision
-	lastLabeled     int64                                 // lastOutcomeTick tick with a caller of known zone or revision
+	lastLabeled     int64                                 // last tick with a caller of known zone or revision
 	lastOutcomeTick int64
 
 	dirty []*instanceBuffer // instances with buffered evidence
 	free  []*instanceBuffer // unused buffers
 
-	lastDisabled struct{ self, outcomes int64 } // last tick at which each arrived although the health contract disables it
+	lastDroppedTick struct{ self, outcomes int64 } // when a report of each kind was last dropped because that signal is disabled
 }
 
 // New returns an empty Collector whose first tick is lastTick+1. probeInterval is in seconds.
@@ -109,7 +109,7 @@ func New(lastTick int64, probeInterval int) *Collector {
 func (in *Collector) SetInstance(x Instance) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	o := in.instances.Get(x.Handle)
+	o := in.instances.Get(x.NumericID)
 	if o == nil {
 		s := in.services[x.Service]
 		if s == nil {
@@ -119,7 +119,7 @@ func (in *Collector) SetInstance(x Instance) {
 		s.instances++
 		o = s.newBuffer()
 		o.lastServiceTotal = o.service.total
-		in.instances.Set(x.Handle, o)
+		in.instances.Set(x.NumericID, o)
 		o.probes, o.passingProbers = o.probesBuf[:0], o.passingBuf[:0]
 	}
 	o.Instance, o.acceptsOutcomes = x, x.Profile.Outcomes
@@ -144,13 +144,13 @@ func (s *service) newBuffer() *instanceBuffer {
 }
 
 // RemoveInstance deletes an instance. Later reports about it are discarded.
-func (in *Collector) RemoveInstance(handle uint32) {
+func (in *Collector) RemoveInstance(numericID uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if o := in.instances.Get(handle); o != nil {
-		o.Handle = 0 // the next EndTick drops its evidence and frees the buffer
+	if o := in.instances.Get(numericID); o != nil {
+		o.NumericID = 0 // the next EndTick drops its evidence and frees the buffer
 		in.markDirty(o)
-		in.instances.Set(handle, nil)
+		in.instances.Set(numericID, nil)
 		if o.service.instances--; o.service.instances == 0 {
 			delete(in.services, o.service.name)
 		}
@@ -202,7 +202,7 @@ func (in *Collector) AddReceivedBytes(reportType string, bytes uint64) {
 
 // DisabledSignals returns the kinds of evidence that a service sent in the last windowTicks although
 // its health contract disables them. Probes never appear, because they run only if enabled.
-func (in *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.Profile) {
+func (in *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.SignalSet) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	s := in.services[name]
@@ -210,5 +210,5 @@ func (in *Collector) DisabledSignals(name string, windowTicks int) (p eligibilit
 		return p
 	}
 	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(windowTicks) }
-	return eligibility.Profile{Self: recent(s.lastDisabled.self), Outcomes: recent(s.lastDisabled.outcomes)}
+	return eligibility.SignalSet{Self: recent(s.lastDroppedTick.self), Outcomes: recent(s.lastDroppedTick.outcomes)}
 }

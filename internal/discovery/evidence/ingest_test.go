@@ -16,7 +16,7 @@ import (
 func newIngest(n int) *Collector {
 	in := New(0, 5)
 	for h := range uint32(n) {
-		in.SetInstance(Instance{Handle: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.Profile{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
+		in.SetInstance(Instance{NumericID: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.SignalSet{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
 	}
 	return in
 }
@@ -33,10 +33,10 @@ func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
 
 func TestAddOutcomes_CapsReporterVolume(t *testing.T) {
 	in := newIngest(2)
-	flooder := NewReporter("loud")
+	flooder := NewClientStream("loud")
 	in.AddOutcomes(flooder, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
 	for i := range 5 {
-		in.AddOutcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
+		in.AddOutcomes(NewClientStream(fmt.Sprint("quiet", i)), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
 	}
 	e, ok := in.EndTick().row(1)
 	if !ok || len(e.Outcomes) != 1 {
@@ -50,23 +50,23 @@ func TestAddOutcomes_CapsReporterVolume(t *testing.T) {
 
 func TestAddOutcomes_UniformFailuresAreExpected(t *testing.T) {
 	in := newIngest(3)
-	in.AddOutcomes(NewReporter("broken"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
+	in.AddOutcomes(NewClientStream("broken"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
 	e, _ := in.EndTick().row(2)
 	o := e.Outcomes[0]
-	if o.Expected != uint64(o.Failed)*1000 || o.Failing.Count() != 0 {
-		t.Errorf("Failed = %d, Expected = %d, %d failing reporters; want 10, 10000, 0", o.Failed, o.Expected, o.Failing.Count())
+	if o.ExpectedMilliFailures != uint64(o.Failed)*1000 || o.Failing.Count() != 0 {
+		t.Errorf("Failed = %d, Expected = %d, %d failing reporters; want 10, 10000, 0", o.Failed, o.ExpectedMilliFailures, o.Failing.Count())
 	}
 }
 
 func TestAddOutcomes_FallsBackToServiceBaseline(t *testing.T) {
 	in := newIngest(3)
-	in.AddOutcomes(NewReporter("one call at a time"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}}})
-	in.AddOutcomes(NewReporter("another"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 2, OK: 3, Failed: 1}}})
+	in.AddOutcomes(NewClientStream("one call at a time"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 10}}})
+	in.AddOutcomes(NewClientStream("another"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 2, OK: 3, Failed: 1}}})
 	e, _ := in.EndTick().row(1)
-	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Failing.Count() != 1 {
+	if o := e.Outcomes[0]; o.Compared != 10 || o.ExpectedMilliFailures != 10*250 || o.Failing.Count() != 1 {
 		t.Errorf("outcomes = %+v, want a 25%% baseline over 10 results", o)
 	}
-	in.AddOutcomes(NewReporter("the only one"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 1}}})
+	in.AddOutcomes(NewClientStream("the only one"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, Failed: 1}}})
 	e, _ = in.EndTick().row(1)
 	if o := e.Outcomes[0]; o.Compared != 0 {
 		t.Errorf("Compared = %d without peer traffic, want 0", o.Compared)
@@ -75,17 +75,17 @@ func TestAddOutcomes_FallsBackToServiceBaseline(t *testing.T) {
 
 func TestIngest_DiscardsAndCountsInvalidEvidence(t *testing.T) {
 	in := newIngest(2)
-	in.SetInstance(Instance{Handle: 3, ID: "static", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
-	r := NewReporter("r")
+	in.SetInstance(Instance{NumericID: 3, ID: "static", Service: "x", Profile: eligibility.SignalSet{Outcomes: true}, Probers: []uint32{1}})
+	r := NewClientStream("r")
 	in.AddOutcomes(r, Batch{Sequence: 5, Instances: []outcome.InstanceCounts{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
 	in.AddOutcomes(r, Batch{Sequence: 5, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1}}})
-	in.AddOutcomes(r, Batch{Sequence: 6, Instances: make([]outcome.InstanceCounts, outcome.MaxRows+1)})
+	in.AddOutcomes(r, Batch{Sequence: 6, Instances: make([]outcome.InstanceCounts, outcome.MaxBatchInstances+1)})
 	in.AddProbes(3, []ProbeResult{{Instance: 1}})
 	in.AddProbes(1, []ProbeResult{{Instance: 3}, {Instance: 1, Result: 77}})
 	in.AddSelfReport(1, 2, eligibility.SelfReport{})
 	in.AddSelfReport(2, 2, eligibility.SelfReport{Dependencies: []eligibility.Permille{2000}})
 	in.AddSelfReport(3, 3, eligibility.SelfReport{})
-	want := map[outcome.DiscardReason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
+	want := map[outcome.DiscardReason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxBatchInstances + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
 	if d := cmp.Diff(want, in.Discarded()); d != "" {
 		t.Errorf("discarded: %s", d)
 	}
@@ -97,32 +97,32 @@ func TestIngest_DiscardsAndCountsInvalidEvidence(t *testing.T) {
 func TestUndeclared_ReportsRecentSignals(t *testing.T) {
 	in := New(0, 5)
 	for h, service := range []string{"s", "s", "x"} {
-		in.SetInstance(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
+		in.SetInstance(Instance{NumericID: uint32(h + 1), Service: service, Profile: eligibility.SignalSet{Probe: true}})
 	}
-	in.AddOutcomes(NewReporter("r"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1}}})
+	in.AddOutcomes(NewClientStream("r"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 1}}})
 	in.EndTick()
 	in.AddSelfReport(2, 2, eligibility.SelfReport{Ready: true})
-	if got := in.DisabledSignals("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
+	if got := in.DisabledSignals("s", 5); got != (eligibility.SignalSet{Self: true, Outcomes: true}) {
 		t.Errorf("Undeclared(s) = %v, want self-report and outcomes", got)
 	}
-	if got := in.DisabledSignals("x", 5); got != (eligibility.Profile{}) {
+	if got := in.DisabledSignals("x", 5); got != (eligibility.SignalSet{}) {
 		t.Errorf("Undeclared(x) = %v, want none", got)
 	}
 	in.AddMerged(&RelayDeduplicator{}, MergedBatch{Sequence: 1, Reports: 1, Instances: []MergedOutcomes{{Instance: 3}}})
-	if got := in.DisabledSignals("x", 5); got != (eligibility.Profile{Outcomes: true}) {
+	if got := in.DisabledSignals("x", 5); got != (eligibility.SignalSet{Outcomes: true}) {
 		t.Errorf("Undeclared(x) after a relayed report = %v, want outcomes", got)
 	}
 	for range 6 {
 		in.EndTick()
 	}
-	if got := in.DisabledSignals("s", 5); got != (eligibility.Profile{}) {
+	if got := in.DisabledSignals("s", 5); got != (eligibility.SignalSet{}) {
 		t.Errorf("Undeclared(s) after expiry = %v, want none", got)
 	}
 }
 
 func TestAddProbes_AcceptsPreviousProber(t *testing.T) {
 	in := newIngest(1)
-	in.SetInstance(Instance{Handle: 1, Service: "s", Profile: eligibility.Profile{Probe: true}, Probers: []uint32{2}, PreviousProbers: []uint32{1}})
+	in.SetInstance(Instance{NumericID: 1, Service: "s", Profile: eligibility.SignalSet{Probe: true}, Probers: []uint32{2}, PreviousProbers: []uint32{1}})
 	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
 	if e, ok := in.EndTick().row(1); !ok || len(e.Probes) != 1 {
 		t.Errorf("got %+v", e)
@@ -131,7 +131,7 @@ func TestAddProbes_AcceptsPreviousProber(t *testing.T) {
 
 func TestSeal_BatchesSuccessesButNotFailures(t *testing.T) {
 	in := newIngest(1)
-	r := NewReporter("r")
+	r := NewClientStream("r")
 	rows, results := 0, uint32(0)
 	for i := range 40 {
 		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 10}}})
@@ -185,7 +185,7 @@ func TestSeal_SkipsRemovedInstance(t *testing.T) {
 func sampleSegment() *Segment {
 	in := newIngest(3)
 	s := &Segment{Incarnation: "i", Instances: []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
-	r := NewReporter("r")
+	r := NewClientStream("r")
 	for i := range 30 {
 		in.AddOutcomes(r, Batch{Sequence: uint64(i + 1), Instances: []outcome.InstanceCounts{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
 		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.ProbeResult(i % 4)}})
@@ -250,15 +250,15 @@ func benchOutcomes(b *testing.B, instances int) {
 	timing := &outcome.Timing{BusyMicros: 9000, Latency: outcome.Histogram{5*32 + 6, 3*32 + 7, 32 + 12}}
 	in := New(0, 5)
 	for h := range uint32(instances) {
-		in.SetInstance(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
+		in.SetInstance(Instance{NumericID: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.SignalSet{Outcomes: true}})
 	}
-	reporters := make([]*Reporter, instances)
+	reporters := make([]*ClientStream, instances)
 	rows := make([]outcome.InstanceCounts, instances*perBatch)
 	for i := range rows {
 		rows[i] = outcome.InstanceCounts{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99, Timing: timing}
 	}
 	for i := range reporters {
-		reporters[i] = NewReporter(fmt.Sprint("reporter", i))
+		reporters[i] = NewClientStream(fmt.Sprint("reporter", i))
 	}
 	from := []outcome.Caller{} // three zones, two revisions of each of three callers
 	for i := range 18 {

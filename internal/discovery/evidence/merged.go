@@ -7,18 +7,18 @@ type RelayDeduplicator struct{ lastSequence uint64 }
 
 // MergedOutcomes holds the outcomes for one instance, summed by a relay over its clients.
 type MergedOutcomes struct {
-	Instance uint32
-	outcome.Outcomes
-	outcome.Partition
-	Stats outcome.Stats
+	Instance          uint32        // numeric ID
+	outcome.Outcomes                // request counts for health decisions, capped per client
+	outcome.Partition               // the same counts, split between failing and healthy clients
+	Stats             outcome.Stats // uncapped counts and latencies; not used for health decisions
 }
 
 // MergedBatch is one second of outcomes that a relay has summed over its clients.
 type MergedBatch struct {
 	Sequence  uint64
 	Reports   uint32                    // number of client reports merged; bounds the plausible counts
-	Callers   []string                  // names of client zones and revisions, referenced by 1-based index
-	Groups    []outcome.ServiceSubtotal // request totals per client zone or revision
+	Labels    []string                  // client zone and revision names; a subtotal's LabelIndex n means Labels[n-1]
+	Subtotals []outcome.ServiceSubtotal // request totals per client zone or revision
 	Instances []MergedOutcomes
 }
 
@@ -30,7 +30,7 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	switch {
-	case len(b.Instances) > outcome.MaxMergedRows || len(b.Groups) > outcome.MaxMergedRows || len(b.Callers) > outcome.MaxBatchLabels:
+	case len(b.Instances) > outcome.MaxRelayBatchInstances || len(b.Subtotals) > outcome.MaxRelayBatchInstances || len(b.Labels) > outcome.MaxBatchLabels:
 		in.discarded[outcome.TooLarge] += uint64(len(b.Instances))
 		return
 	case b.Sequence <= r.lastSequence:
@@ -38,9 +38,9 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 		return
 	}
 	r.lastSequence, b.Reports = b.Sequence, min(b.Reports, maxMergedReports)
-	labels := in.parseLabels(b.Callers)
-	for i := range b.Groups {
-		in.addGroup(&b.Groups[i], b.Reports, labels)
+	labels := in.parseLabels(b.Labels)
+	for i := range b.Subtotals {
+		in.addSubtotal(&b.Subtotals[i], b.Reports, labels)
 	}
 	for i := range b.Instances {
 		x := &b.Instances[i].Outcomes
@@ -50,7 +50,7 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 			in.discarded[outcome.UnknownInstance]++
 		case !o.Profile.Outcomes:
 			in.discarded[outcome.Undeclared]++
-			o.service.lastDisabled.outcomes = in.tick
+			o.service.lastDroppedTick.outcomes = in.tick
 		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
 			in.discarded[outcome.OutOfRange]++
 		default:
@@ -59,11 +59,11 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 				continue
 			}
 			in.markDirty(o)
-			o.addMerged(x, &b.Instances[i].Partition, labels)
+			o.addRelayOutcomes(x, &b.Instances[i].Partition, labels)
 			if x.Refused != 0 {
 				in.markRefused(o)
 			}
-			if o.earlyTick != in.tick {
+			if o.earlyEjectionTick != in.tick {
 				o.service.current.Results += uint64(x.OK + x.Failed)
 				o.service.current.Failed += uint64(x.Failed)
 			}
@@ -71,8 +71,7 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 	}
 }
 
-// parseLabels parses callers' zone and revision names. The result has an extra, empty label at index
-// 0.
+// parseLabels parses client zone and revision names. Index 0 of the result is an extra, empty label.
 func (in *Collector) parseLabels(texts []string) []outcome.Label {
 	out := make([]outcome.Label, len(texts)+1)
 	for i, text := range texts {
@@ -84,9 +83,9 @@ func (in *Collector) parseLabels(texts []string) []outcome.Label {
 	return out
 }
 
-// addGroup records a relay's request totals for one client zone or revision, labels[g.Caller]. It
-// discards totals that are inconsistent, or too large for the given number of client reports.
-func (in *Collector) addGroup(g *outcome.ServiceSubtotal, reports uint32, labels []outcome.Label) {
+// addSubtotal records a relay's request totals for one client zone or revision, whose name is in
+// labels. It discards totals that are inconsistent, or too large for the number of client reports.
+func (in *Collector) addSubtotal(g *outcome.ServiceSubtotal, reports uint32, labels []outcome.Label) {
 	t := outcome.Tally{Results: g.Results, Failed: g.Failed, Reporters: g.Reporters, Failing: g.Failing}
 	if g.LabelIndex > 0 && g.LabelIndex < len(labels) {
 		t.Caller = labels[g.LabelIndex]
@@ -95,7 +94,7 @@ func (in *Collector) addGroup(g *outcome.ServiceSubtotal, reports uint32, labels
 	switch {
 	case s == nil: // the service has no instances
 		return
-	case g.Failed > g.Results, g.Results > outcome.MaxResultsPerClient*outcome.MaxRows*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
+	case g.Failed > g.Results, g.Results > outcome.MaxResultsPerClient*outcome.MaxBatchInstances*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
 		in.discarded[outcome.OutOfRange]++
 		return
 	}
@@ -106,15 +105,15 @@ func (in *Collector) addGroup(g *outcome.ServiceSubtotal, reports uint32, labels
 	in.addTally(s, k, t)
 }
 
-// addMerged adds outcomes from a relay. partition breaks them down by client zone and revision, which
-// it identifies by their indexes in labels.
-func (o *instanceBuffer) addMerged(x *outcome.Outcomes, partition *outcome.Partition, labels []outcome.Label) {
-	if len(partition.Zones) == 0 {
+// addRelayOutcomes adds outcomes that a relay summed over its clients. breakdown splits the same
+// outcomes by client zone and revision. labels holds the zone and revision names.
+func (o *instanceBuffer) addRelayOutcomes(x *outcome.Outcomes, breakdown *outcome.Partition, labels []outcome.Label) {
+	if len(breakdown.Zones) == 0 {
 		outcome.Accumulate(&o.outcomes, *x)
 		return
 	}
-	outcome.Accumulate(&o.outcomes, partition.Healthy)
-	for k, parts := range [outcome.NumDimensions][]outcome.Subtotal{partition.Zones, partition.Revisions} {
+	outcome.Accumulate(&o.outcomes, breakdown.Healthy)
+	for k, parts := range [outcome.NumDimensions][]outcome.Subtotal{breakdown.Zones, breakdown.Revisions} {
 		for _, p := range parts {
 			c := outcome.Label{}
 			if p.LabelIndex > 0 && p.LabelIndex < len(labels) {

@@ -20,7 +20,7 @@ func newIngestWithServices(n int, names ...string) (in *Collector, handles map[s
 			h++
 			id := fmt.Sprint(s, i)
 			handles[id], serviceOf[id] = h, s
-			in.SetInstance(Instance{Handle: h, ID: id, Service: s, Profile: eligibility.Profile{Outcomes: s != "undeclared"}})
+			in.SetInstance(Instance{NumericID: h, ID: id, Service: s, Profile: eligibility.SignalSet{Outcomes: s != "undeclared"}})
 		}
 	}
 	return in, handles, serviceOf
@@ -33,7 +33,7 @@ func newMerger(serviceOf map[string]string) *outcome.Merger {
 // forward seals m and submits the result to in, as a relay does.
 func forward(in *Collector, r *RelayDeduplicator, m *outcome.Merger, number uint64, handles map[string]uint32) {
 	second := m.Flush()
-	b := MergedBatch{Sequence: number, Reports: uint32(second.Reports), Callers: second.Labels, Groups: second.Services}
+	b := MergedBatch{Sequence: number, Reports: uint32(second.Reports), Labels: second.Labels, Subtotals: second.ServiceSubtotals}
 	for _, x := range second.Instances {
 		b.Instances = append(b.Instances, MergedOutcomes{handles[x.Instance], x.Outcomes, x.Partition, x.Stats})
 	}
@@ -50,7 +50,7 @@ func TestAddMerged_EqualsDirectReports(t *testing.T) {
 		}
 		reporters := rapid.IntRange(1, 8).Draw(t, "reporters")
 		relays := rapid.IntRange(1, 3).Draw(t, "relays")
-		directReporters, relayedReporters := map[int]*Reporter{}, map[int]*outcome.Stream{}
+		directReporters, relayedReporters := map[int]*ClientStream{}, map[int]*outcome.Stream{}
 		var mergers []*outcome.Merger
 		var streams []*RelayDeduplicator
 		for range relays {
@@ -65,7 +65,7 @@ func TestAddMerged_EqualsDirectReports(t *testing.T) {
 			for caller := range reporters {
 				if directReporters[caller] == nil {
 					name := fmt.Sprint("gateway/", caller)
-					directReporters[caller], relayedReporters[caller] = NewReporter(name), outcome.NewStream(name)
+					directReporters[caller], relayedReporters[caller] = NewClientStream(name), outcome.NewStream(name)
 				}
 				from := outcome.Caller{Zone: rapid.SampledFrom(zones).Draw(t, "zone"), Revision: rapid.SampledFrom(revisions).Draw(t, "revision")}
 				relayedReporters[caller].SetCaller(from)
@@ -119,7 +119,7 @@ func TestAddMerged_CapsReporterVolume(t *testing.T) {
 
 func TestAddOutcomes_CapsRepeatedRowsAndBatches(t *testing.T) {
 	in := newIngest(2)
-	flooder := NewReporter("loud")
+	flooder := NewClientStream("loud")
 	same := make([]outcome.InstanceCounts, 500)
 	for i := range same {
 		same[i] = outcome.InstanceCounts{Instance: 1, Failed: 10_000}
@@ -133,7 +133,7 @@ func TestAddOutcomes_CapsRepeatedRowsAndBatches(t *testing.T) {
 	}
 	in.AddOutcomes(flooder, Batch{Sequence: 101, Instances: same})
 	if e, _ := in.EndTick().row(1); e.Outcomes[0].Failed != outcome.MaxResultsPerClient {
-		t.Errorf("%d failures counted in the next tick, want Cap", e.Outcomes[0].Failed)
+		t.Errorf("%d failures counted in the next tick, want the per-reporter limit", e.Outcomes[0].Failed)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
 		"reporters without results":            {Reporters: one},
 		"more reporters than reports":          {OK: 3, Reporters: 0b111},
 		"more compared than seen":              {OK: 1, Reporters: one, Compared: 2},
-		"more expected than compared":          {OK: 1, Reporters: one, Compared: 1, Expected: 1001},
+		"more expected than compared":          {OK: 1, Reporters: one, Compared: 1, ExpectedMilliFailures: 1001},
 		"failing is not a subset of reporters": {Failed: 1, Reporters: one, Failing: one << 1},
 		"refused is not a subset of reporters": {Failed: 1, Reporters: one, Refused: one << 1},
 		"failing without failures":             {OK: 1, Reporters: one, Failing: one},
@@ -166,8 +166,8 @@ func TestAddMerged_DiscardsInconsistentRows(t *testing.T) {
 	good := []MergedOutcomes{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Failing: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
 	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
 	in.AddMerged(r, MergedBatch{Sequence: 7, Reports: 1, Instances: good})
-	in.AddMerged(r, MergedBatch{Sequence: 8, Reports: 1, Instances: make([]MergedOutcomes, outcome.MaxMergedRows+1)})
-	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxMergedRows+1 {
+	in.AddMerged(r, MergedBatch{Sequence: 8, Reports: 1, Instances: make([]MergedOutcomes, outcome.MaxRelayBatchInstances+1)})
+	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxRelayBatchInstances+1 {
 		t.Errorf("discarded: %v", d)
 	}
 	if e, ok := in.EndTick().row(1); !ok || e.Outcomes[0].Failed != 1 {
@@ -180,12 +180,12 @@ func TestAddMerged_PreservesAttribution(t *testing.T) {
 	merged, _, _ := newIngestWithServices(3, "a")
 	mergers, streams := []*outcome.Merger{newMerger(serviceOf), newMerger(serviceOf)}, []*RelayDeduplicator{{}, {}}
 	attributed := 0
-	directReporters, relayedReporters := map[string]*Reporter{}, map[string]*outcome.Stream{}
+	directReporters, relayedReporters := map[string]*ClientStream{}, map[string]*outcome.Stream{}
 	for second := uint64(1); second <= 12; second++ {
 		for i := range 12 {
 			caller := fmt.Sprint("caller/", i)
 			if directReporters[caller] == nil {
-				directReporters[caller], relayedReporters[caller] = NewReporter(caller), outcome.NewStream(caller)
+				directReporters[caller], relayedReporters[caller] = NewClientStream(caller), outcome.NewStream(caller)
 			}
 			from := outcome.Caller{Zone: fmt.Sprint("zone-", i%3), Revision: fmt.Sprint("shop-0000", i%2)}
 			b, seen := Batch{Sequence: second, Caller: from}, []outcome.Observation(nil)

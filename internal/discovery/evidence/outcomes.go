@@ -13,19 +13,19 @@ type Batch struct {
 	Instances []outcome.InstanceCounts
 }
 
-// Reporter is the state of one client's outcome stream.
-type Reporter struct {
+// ClientStream is the state of one client's outcome stream.
+type ClientStream struct {
 	outcome.Stream
 	batchTotals map[*service]outcome.Counts // totals of the batch being added
 }
 
-// NewReporter returns the state for a new stream with the given identity.
-func NewReporter(identity string) *Reporter {
-	return &Reporter{Stream: *outcome.NewStream(identity), batchTotals: map[*service]outcome.Counts{}}
+// NewClientStream returns the state for a stream of outcomes from the client with the given identity.
+func NewClientStream(identity string) *ClientStream {
+	return &ClientStream{Stream: *outcome.NewStream(identity), batchTotals: map[*service]outcome.Counts{}}
 }
 
 // AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
-func (in *Collector) AddOutcomes(r *Reporter, b Batch) {
+func (in *Collector) AddOutcomes(r *ClientStream, b Batch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	r.SetCaller(b.Caller)
@@ -38,7 +38,7 @@ func (in *Collector) AddOutcomes(r *Reporter, b Batch) {
 	in.scratch = in.scratch[:0]
 	for i := range b.Instances { // in a loop of their own, the cache misses of these lookups overlap
 		o, n, failed := in.lookUpCounts(&b.Instances[i])
-		in.scratch = append(in.scratch, instanceCounts{o, n, failed})
+		in.scratch = append(in.scratch, cappedCounts{o, n, failed})
 	}
 	// Sum the reporter's results per service, with one map update for each run of a service's rows.
 	var current *service
@@ -81,8 +81,8 @@ func (in *Collector) AddOutcomes(r *Reporter, b Batch) {
 	}
 }
 
-// instanceCounts pairs an instance's evidence buffer with the request counts that a client reported.
-type instanceCounts struct {
+// cappedCounts pairs an instance's evidence buffer with the request counts that a client reported.
+type cappedCounts struct {
 	buffer        *instanceBuffer
 	total, failed uint32 // numbers of requests, after the per-client cap
 }
@@ -113,21 +113,22 @@ func (in *Collector) discardReport(report *outcome.InstanceCounts) {
 		in.discarded[outcome.UnknownInstance]++
 	case !o.Profile.Outcomes:
 		in.discarded[outcome.Undeclared]++
-		o.service.lastDisabled.outcomes = in.tick
+		o.service.lastDroppedTick.outcomes = in.tick
 	default:
 		in.discarded[outcome.OutOfRange]++
 	}
 }
 
-// addInstanceOutcomes records a client's outcomes for one instance. serviceTotal covers that client's
-// requests to the whole service. sharedIdentity is true if other streams use the client's identity.
-func (in *Collector) addInstanceOutcomes(r *Reporter, sharedIdentity bool, counts instanceCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
-	if counts.total == 0 {
+// addInstanceOutcomes records a client's report about one instance. capped holds the report's counts
+// after the per-client limit. serviceTotal covers that client's requests to the whole service.
+// sharedIdentity is true if other streams use the client's identity.
+func (in *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, capped cappedCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
+	if capped.total == 0 {
 		return
 	}
-	o := counts.buffer
-	x := r.CompareWithPeers(serviceTotal, counts.total, counts.failed, report.Refused > 0)
-	x.Unanswered = min(report.Unanswered, counts.failed)
+	o := capped.buffer
+	x := r.CompareWithPeers(serviceTotal, capped.total, capped.failed, report.Refused > 0)
+	x.Unanswered = min(report.Unanswered, capped.failed)
 	if sharedIdentity {
 		if o.quota == nil {
 			o.quota = &outcome.Quota{}
@@ -141,14 +142,14 @@ func (in *Collector) addInstanceOutcomes(r *Reporter, sharedIdentity bool, count
 	if x.Refused != 0 {
 		in.markRefused(o)
 	}
-	if o.earlyTick != in.tick {
+	if o.earlyEjectionTick != in.tick {
 		o.service.current.AddOutcomes(x)
 	}
 }
 
-// fillPeerBaseline estimates the failures to expect for clients that called only this instance in
-// this tick. It uses the failure rate that all clients saw at the service's other instances.
-func (o *instanceBuffer) fillPeerBaseline() {
+// fillExpectedFailures estimates how many of the instance's requests would have failed on the
+// service's other instances. It skips requests that already have such an estimate.
+func (o *instanceBuffer) fillExpectedFailures() {
 	uncompared := uint64(o.outcomes.OK + o.outcomes.Failed - o.outcomes.Compared)
 	others := o.service.current.Results - uint64(o.outcomes.OK+o.outcomes.Failed)
 	if uncompared == 0 || others == 0 {
@@ -156,17 +157,16 @@ func (o *instanceBuffer) fillPeerBaseline() {
 	}
 	rate := (o.service.current.Failed - uint64(o.outcomes.Failed)) * 1000 / others
 	o.outcomes.Compared += uint32(uncompared)
-	o.outcomes.Expected += uncompared * rate
-	o.outcomes.Sources = slices.Clone(o.outcomes.Sources)
-	for i := range o.outcomes.Sources {
-		s := &o.outcomes.Sources[i]
-		s.Compared, s.Expected = s.Results, s.Expected+(s.Results-s.Compared)*rate
+	o.outcomes.ExpectedMilliFailures += uncompared * rate
+	o.outcomes.TopFailingClients = slices.Clone(o.outcomes.TopFailingClients)
+	for i := range o.outcomes.TopFailingClients {
+		s := &o.outcomes.TopFailingClients[i]
+		s.Compared, s.ExpectedMilliFailures = s.Results, s.ExpectedMilliFailures+(s.Results-s.Compared)*rate
 	}
 }
 
-// maxPeerRatio caps the outcomes from other instances that an instance is compared with, so that old
-// outcomes do not dominate after it was idle. The cap is maxPeerRatio * own outcomes * instance
-// count.
+// maxPeerRatio limits the sample of other instances' requests against which an instance is judged.
+// The limit is maxPeerRatio * the instance's own requests * the number of instances.
 const maxPeerRatio = 4
 
 // countPeerRequests records the other instances' requests, as a baseline for this instance's failure
@@ -181,6 +181,7 @@ func (o *instanceBuffer) countPeerRequests() {
 	peers.Sub(o.lastServiceTotal)
 	peers.Sub(own)
 	o.lastServiceTotal = o.service.total
+	// Scale down, so that old requests do not dominate after this instance was idle.
 	if limit := min(maxPeerRatio*own.Results*uint64(o.service.instances), outcome.MaxCount); peers.Results > limit {
 		peers = outcome.Counts{Results: limit, Failed: (peers.Failed*limit + peers.Results/2) / peers.Results}
 	}
@@ -196,8 +197,7 @@ type tickStats struct {
 	stats *outcome.Stats
 }
 
-// takeStats returns the request statistics collected since the previous call, or nil if there are
-// none.
+// takeStats returns the request statistics collected since the previous call, or nil.
 func (o *instanceBuffer) takeStats(now int64) *outcome.Stats {
 	if o.stats.Empty() {
 		return nil
@@ -213,11 +213,11 @@ func (o *instanceBuffer) expireStats(now int64) {
 	o.recentStats = slices.DeleteFunc(o.recentStats, func(s tickStats) bool { return now-s.tick >= statsWindow })
 }
 
-// RecentStats sums an instance's requests of the last statsWindow seconds and those still buffered.
-func (in *Collector) RecentStats(handle uint32) outcome.Stats {
+// RecentStats returns an instance's request statistics for about the last statsWindow seconds.
+func (in *Collector) RecentStats(numericID uint32) outcome.Stats {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	o := in.instances.Get(handle)
+	o := in.instances.Get(numericID)
 	if o == nil {
 		return outcome.Stats{}
 	}

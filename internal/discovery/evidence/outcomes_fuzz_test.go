@@ -11,7 +11,7 @@ import (
 func FuzzReports(f *testing.F) {
 	f.Add([]byte("0123456789abcdef0123456789abcdef"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		in, r := newIngest(3), NewReporter("r")
+		in, r := newIngest(3), NewClientStream("r")
 		b := Batch{Sequence: 1}
 		for ; len(text) >= 13; text = text[13:] {
 			b.Instances = append(b.Instances, outcome.InstanceCounts{
@@ -22,7 +22,7 @@ func FuzzReports(f *testing.F) {
 		in.AddOutcomes(r, b)
 		for _, row := range in.EndTick().Instances {
 			for _, o := range row.Outcomes {
-				if o.OK+o.Failed > outcome.MaxResultsPerClient*uint32(len(b.Instances)) || o.Compared > o.OK+o.Failed || o.Expected > 1000*uint64(o.Compared) || o.Reporters.Count() != 1 {
+				if o.OK+o.Failed > outcome.MaxResultsPerClient*uint32(len(b.Instances)) || o.Compared > o.OK+o.Failed || o.ExpectedMilliFailures > 1000*uint64(o.Compared) || o.Reporters.Count() != 1 {
 					t.Fatalf("instance %d: outcomes exceed the limits: %+v", row.Instance, o)
 				}
 			}

@@ -51,12 +51,12 @@ func FuzzProbes(f *testing.F) {
 
 func TestAddProbes_RejectsOversizedBatch(t *testing.T) {
 	in := newIngest(1)
-	probes := make([]ProbeResult, outcome.MaxRows+1)
+	probes := make([]ProbeResult, outcome.MaxBatchInstances+1)
 	for i := range probes {
 		probes[i].Instance = 1
 	}
 	in.AddProbes(1, probes)
-	if n := in.Discarded()[outcome.TooLarge]; n != outcome.MaxRows+1 {
+	if n := in.Discarded()[outcome.TooLarge]; n != outcome.MaxBatchInstances+1 {
 		t.Errorf("%d discarded, want the whole batch", n)
 	}
 	for range successBatchTicks {

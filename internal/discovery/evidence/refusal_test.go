@@ -17,7 +17,7 @@ func TestSeal_DoesNotBatchAfterRefusal(t *testing.T) {
 		"no traffic":                {nil, false, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in, r := newIngest(2), NewReporter("r")
+			in, r := newIngest(2), NewClientStream("r")
 			in.AddOutcomes(r, Batch{Sequence: 1, Instances: []outcome.InstanceCounts{{Instance: 1, OK: 7, Failed: 1, Refused: 1}, {Instance: 2, OK: 7}}})
 			in.EndTick()
 			in.AddOutcomes(r, Batch{Sequence: 2, Instances: x.after})

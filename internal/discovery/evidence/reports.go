@@ -28,7 +28,7 @@ const (
 func (in *Collector) AddProbes(prober uint32, results []ProbeResult) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if len(results) > outcome.MaxRows {
+	if len(results) > outcome.MaxBatchInstances {
 		in.discarded[outcome.TooLarge] += uint64(len(results))
 		return
 	}
@@ -133,7 +133,7 @@ func (in *Collector) addSelfReport(reporter, instance uint32, s *eligibility.Sel
 		in.discarded[IdentityMismatch]++
 	case !o.Profile.Self:
 		in.discarded[outcome.Undeclared]++
-		o.service.lastDisabled.self = in.tick
+		o.service.lastDroppedTick.self = in.tick
 	case o.selfReport == s: // already recorded and not emitted yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
 		in.discarded[outcome.OutOfRange]++

@@ -22,11 +22,11 @@ type Segment struct {
 	Ticks       []Tick
 }
 
-// InstanceRef names the instance behind a numeric ID (Handle) in archived health evidence.
+// InstanceRef names the instance behind a numeric ID in archived health evidence.
 type InstanceRef struct {
-	Handle  uint32 `json:"handle"`
-	ID      string `json:"id"`
-	Service string `json:"service"`
+	NumericID uint32 `json:"handle"`
+	ID        string `json:"id"`
+	Service   string `json:"service"`
 }
 
 // segmentHeader is the first line of an archive file. First and Last are tick numbers.
@@ -76,8 +76,7 @@ func (s *Segment) Encode(w io.Writer) error {
 	return nil
 }
 
-// Decode parses an archive file of evidence. The error wraps [ErrInvalidFile] if the content is
-// invalid.
+// Decode parses an archive file of evidence. For invalid content, the error wraps [ErrInvalidFile].
 func Decode(r io.Reader) (*Segment, error) {
 	all, err := io.ReadAll(io.LimitReader(r, maxFileBytes))
 	if err != nil {
@@ -133,12 +132,12 @@ func appendTick(b []byte, t Tick) []byte {
 		b = binary.AppendUvarint(b, uint64(len(r.Outcomes)))
 		for _, o := range r.Outcomes {
 			b = append(b, o.Span)
-			b = appendUvarints(b, uint64(o.OK), uint64(o.Failed), uint64(o.Compared), o.Expected)
+			b = appendUvarints(b, uint64(o.OK), uint64(o.Failed), uint64(o.Compared), o.ExpectedMilliFailures)
 			for _, s := range []outcome.ClientSet{o.Reporters, o.Failing, o.Refused} {
 				b = binary.LittleEndian.AppendUint64(b, uint64(s))
 			}
 			b = appendUvarints(b, o.Unanswered, o.PeerResults, o.PeerFailed)
-			b = appendClientCounts(b, o.Sources)
+			b = appendClientFailures(b, o.TopFailingClients)
 		}
 		b = appendCallerFault(b, r.CallerFault)
 		b = append(b, boolByte(r.Stats != nil))
@@ -157,13 +156,13 @@ func appendUvarints[T uint32 | uint64](b []byte, numbers ...T) []byte {
 	return b
 }
 
-// appendClientCounts appends the binary encoding of each client identity's request counts to b.
-func appendClientCounts(b []byte, sources outcome.FailuresByClient) []byte {
-	b = binary.AppendUvarint(b, uint64(len(sources)))
-	for _, s := range sources {
+// appendClientFailures appends the binary encoding of each client identity's failure counts to b.
+func appendClientFailures(b []byte, failures outcome.FailuresByClient) []byte {
+	b = binary.AppendUvarint(b, uint64(len(failures)))
+	for _, s := range failures {
 		b = binary.AppendUvarint(b, uint64(len(s.Identity)))
 		b = append(b, s.Identity...)
-		b = appendUvarints(b, s.Results, s.Failed, s.Compared, s.Expected)
+		b = appendUvarints(b, s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures)
 	}
 	return b
 }
@@ -257,15 +256,15 @@ func (d *decoder) readInstanceEvidence() InstanceEvidence {
 	}
 	for range d.readLength() {
 		o := outcome.Outcomes{Span: d.readBytes(1)[0]}
-		o.OK, o.Failed, o.Compared, o.Expected = uint32(d.readUvarint()), uint32(d.readUvarint()), uint32(d.readUvarint()), d.readUvarint()
+		o.OK, o.Failed, o.Compared, o.ExpectedMilliFailures = uint32(d.readUvarint()), uint32(d.readUvarint()), uint32(d.readUvarint()), d.readUvarint()
 		for _, s := range []*outcome.ClientSet{&o.Reporters, &o.Failing, &o.Refused} {
 			*s = outcome.ClientSet(binary.LittleEndian.Uint64(d.readBytes(8)))
 		}
 		o.Unanswered, o.PeerResults, o.PeerFailed = uint32(d.readUvarint()), uint32(d.readUvarint()), uint32(d.readUvarint())
 		for range d.readLength() {
 			s := outcome.ClientFailures{Identity: string(d.readBytes(d.readLength()))}
-			s.Results, s.Failed, s.Compared, s.Expected = d.readUvarint(), d.readUvarint(), d.readUvarint(), d.readUvarint()
-			o.Sources = append(o.Sources, s)
+			s.Results, s.Failed, s.Compared, s.ExpectedMilliFailures = d.readUvarint(), d.readUvarint(), d.readUvarint(), d.readUvarint()
+			o.TopFailingClients = append(o.TopFailingClients, s)
 		}
 		r.Outcomes = append(r.Outcomes, o)
 	}

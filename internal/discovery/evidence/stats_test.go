@@ -16,7 +16,7 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 		timing := outcome.Timing{BusyMicros: 77, Latency: outcome.Histogram{900*32 + uint64(failed/2)}}
 		in, _, _ := newIngestWithServices(1, "a")
 		row := outcome.InstanceCounts{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
-		in.AddOutcomes(NewReporter("gateway/g"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
+		in.AddOutcomes(NewClientStream("gateway/g"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
 		var b bytes.Buffer
 		if err := (&Segment{Ticks: []Tick{in.EndTick()}}).Encode(&b); err != nil {
 			t.Fatal(err)
@@ -53,7 +53,7 @@ func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
 		}
 		for range 50 { // streams that share one identity's quota
 			row := outcome.InstanceCounts{Instance: 1, OK: 100 - refused, Failed: refused, Refused: refused}
-			in.AddOutcomes(NewReporter("service/web"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
+			in.AddOutcomes(NewClientStream("service/web"), Batch{Sequence: 1, Instances: []outcome.InstanceCounts{row}})
 			in.EmitEarly(func(InstanceEvidence) bool { return second%2 == 0 })
 		}
 		seal()

@@ -47,7 +47,7 @@ func (in *Collector) EndTick() Tick {
 // on one service at a time keeps the data in the CPU cache.
 func (in *Collector) emitService(s *service, out []InstanceEvidence) []InstanceEvidence {
 	for _, o := range s.dirty {
-		if o.earlyTick != in.tick {
+		if o.earlyEjectionTick != in.tick {
 			in.observeGroups(o)
 		}
 	}
@@ -55,14 +55,14 @@ func (in *Collector) emitService(s *service, out []InstanceEvidence) []InstanceE
 		in.attributeFailures(s)
 	}
 	for _, o := range s.dirty {
-		if o.earlyTick != in.tick {
+		if o.earlyEjectionTick != in.tick {
 			o.service.current.Sub(o.mergeBreakdown(in.tick))
 			o.service.total.AddOutcomes(o.outcomes)
 		}
 	}
 	for _, o := range s.dirty {
-		if o.earlyTick != in.tick {
-			o.fillPeerBaseline()
+		if o.earlyEjectionTick != in.tick {
+			o.fillExpectedFailures()
 			o.countPeerRequests()
 		}
 	}
@@ -72,18 +72,18 @@ func (in *Collector) emitService(s *service, out []InstanceEvidence) []InstanceE
 	s.current = outcome.Counts{}
 	stillDirty := s.dirty[:0]
 	for _, o := range s.dirty {
-		if o.Handle == 0 { // removed
+		if o.NumericID == 0 { // removed
 			s.free = append(s.free, o)
 			continue
 		}
-		if o.earlyTick == in.tick { // evidence that arrived after EmitEarly belongs to the next tick
+		if o.earlyEjectionTick == in.tick { // evidence that arrived after EmitEarly belongs to the next tick
 			o.service.current.AddOutcomes(outcome.Total(o.outcomes, &o.breakdown))
 			stillDirty = append(stillDirty, o)
 			continue
 		}
 		in.markSuspectProbes(o)
 		if e, ok := o.takeEvidence(in.tick); ok {
-			out = append(out, InstanceEvidence{o.Handle, e, o.takeStats(in.tick)})
+			out = append(out, InstanceEvidence{o.NumericID, e, o.takeStats(in.tick)})
 		}
 		if o.dirty {
 			stillDirty = append(stillDirty, o)
@@ -104,17 +104,17 @@ func (in *Collector) EmitEarly(accept func(InstanceEvidence) bool) {
 	for _, o := range in.refused {
 		o.refused = false
 		// Whether the clients are at fault is only known at the end of the tick.
-		if o.Handle == 0 || o.earlyTick == in.tick || o.mayBeCallerFault(refusals, in.tick) {
+		if o.NumericID == 0 || o.earlyEjectionTick == in.tick || o.mayBeCallerFault(refusals, in.tick) {
 			continue
 		}
 		p := *o
 		p.probes, p.passingProbers = slices.Clone(o.probes), slices.Clone(o.passingProbers)
 		excluded := p.mergeBreakdown(in.tick)
 		o.service.current.Sub(excluded)
-		p.fillPeerBaseline()
+		p.fillExpectedFailures()
 		in.markSuspectProbes(&p)
 		e, ok := p.takeEvidence(in.tick)
-		row := InstanceEvidence{Instance: o.Handle, Evidence: e}
+		row := InstanceEvidence{Instance: o.NumericID, Evidence: e}
 		if !ok || !accept(row) {
 			o.service.current.Add(excluded)
 			continue
@@ -122,7 +122,7 @@ func (in *Collector) EmitEarly(accept func(InstanceEvidence) bool) {
 		in.observeGroups(o)
 		*o = p
 		row.Stats = o.takeStats(in.tick)
-		o.earlyTick, o.dirty, o.unbatchedUntil = in.tick, false, 0
+		o.earlyEjectionTick, o.dirty, o.unbatchedUntil = in.tick, false, 0
 		in.early = append(in.early, row)
 		o.service.dirty = slices.DeleteFunc(o.service.dirty, func(x *instanceBuffer) bool { return x == o })
 	}
@@ -166,7 +166,7 @@ func (o *instanceBuffer) takeEvidence(now int64) (e eligibility.Evidence, ok boo
 		o.outcomes = outcome.Outcomes{}
 	}
 	e.CallerFault, o.callerFault = o.callerFault, nil
-	if !bad && !o.probeChanged && !o.selfChanged && !unbatched && e.CallerFault == nil && (now+int64(o.Handle))%successBatchTicks != 0 {
+	if !bad && !o.probeChanged && !o.selfChanged && !unbatched && e.CallerFault == nil && (now+int64(o.NumericID))%successBatchTicks != 0 {
 		return e, false
 	}
 	if o.batchedSuccesses.OK > 0 {
@@ -226,7 +226,7 @@ func addSuccesses(total *outcome.Outcomes, outcomes outcome.Outcomes) {
 	total.PeerResults += outcomes.PeerResults
 	total.PeerFailed += outcomes.PeerFailed
 	total.Compared += outcomes.Compared
-	total.Expected += outcomes.Expected
+	total.ExpectedMilliFailures += outcomes.ExpectedMilliFailures
 	total.Reporters |= outcomes.Reporters
 	total.Failing |= outcomes.Failing
 }

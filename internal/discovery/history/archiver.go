@@ -19,13 +19,13 @@ import (
 const (
 	ArchiveInterval     = 20 * time.Second
 	IntervalsPerCleanup = 3 // number of ArchiveIntervals between cleanups of deleted services
-	// ArchiveTriggerAgeSeconds is the record age that starts archiving for a service. The batch
-	// includes records as young as ArchiveBatchAgeSeconds, so that a quiet service has few files.
+	// When a service has a record older than ArchiveTriggerAgeSeconds, all its records older than
+	// ArchiveBatchAgeSeconds are archived together. This avoids many small files.
 	ArchiveTriggerAgeSeconds = 24 * 3600
 	ArchiveBatchAgeSeconds   = 12 * 3600
 	// MaxStoredPolicyChanges is the number of policy changes per service that stay in the store.
 	MaxStoredPolicyChanges = 50
-	archiveTrimInterval    = 6 * time.Hour
+	archiveTrimInterval    = 6 * time.Hour // how often expired archive files are deleted
 )
 
 // Retention of evidence in the bucket.

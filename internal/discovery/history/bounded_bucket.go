@@ -23,7 +23,7 @@ func BoundedBucket(b bucket.Bucket) bucket.Bucket {
 	return boundedBucket{b, make(chan struct{}, maxBucketCalls)}
 }
 
-// callWithContext returns the result of f, or ctx.Err() if ctx is done first.
+// callWithContext runs f under b's limit on concurrent calls. It returns early if ctx is done.
 func callWithContext[T any](ctx context.Context, b boundedBucket, f func() (T, error)) (T, error) {
 	var zero T
 	select {

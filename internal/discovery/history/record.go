@@ -54,7 +54,7 @@ func NewRecord(change evaluate.Transition, inst registry.Instance, at time.Time)
 // Key returns the record's store key. Keys sort chronologically within a service, and are unique
 // because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
-	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.Handle)}
+	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Registration.NumericID)}
 }
 
 func (r Record) toStoreWrite() store.Write {

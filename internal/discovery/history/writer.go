@@ -26,28 +26,28 @@ const (
 	// Each registered instance's last change also stays, because a new leader resumes from it.
 	MaxStoredTransitions = 500
 	MaxExcessTransitions = 50 // allowed above the maximum before archiving starts
-	// maxPendingRecords limits the queue while the store is unavailable.
+	// maxPendingRecords limits the verdict changes held in memory while the store is unavailable.
 	maxPendingRecords  = 10_000
-	maxPendingWrites   = 1000 // limits StageWrite's queue in the same way
+	maxPendingDocs     = 1000 // the same limit for other documents, such as audit entries
 	maxWritesPerCommit = 500
 	commitRetryDelay   = time.Second
 	FinalWriteTimeout  = time.Second // for the last flush when leadership ends
 )
 
-// Writer stores verdict changes and instances in the background. Verdict changes are stored in order.
-// It is safe for concurrent use.
+// Writer stores verdict changes (records), instances and other documents in the background. Records
+// are stored in order. It is safe for concurrent use.
 type Writer struct {
 	commit func(context.Context, []store.Write) error
 	names  *ownership.Tracker // which source owns each service name
 	log    *slog.Logger
 
 	mu                sync.Mutex
-	pendingRecords    []*pendingRecord
-	pendingInstances  map[string]instanceWrite         // by instance ID
+	pendingRecords    []*pendingRecord                 // verdict changes waiting to be stored
+	pendingInstances  map[string]instanceWrite         // instances waiting to be stored, by ID
 	instancesInFlight map[string]instanceWrite         // being committed, by instance ID
-	pendingWrites     []store.Write                    // added by StageWrite
-	writesInFlight    int                              // how many of pendingWrites are being committed
-	staged            bool                             // a write was staged since the last call to Queue
+	pendingDocs       []store.Write                    // other documents waiting to be stored
+	docsInFlight      int                              // how many of pendingDocs are being committed
+	needsCommit       bool                             // instances or documents were added since a commit was last requested
 	instances         map[string]registry.Instance     // latest stored or staged value, by instance ID
 	recordsInFlight   int                              // how many of pendingRecords are being committed
 	written           chan struct{}                    // closed when nothing is pending
@@ -61,7 +61,7 @@ type Writer struct {
 // pendingRecord is a verdict change that is waiting to be stored.
 type pendingRecord struct {
 	Record
-	sentLateFlag bool // Record.StoredLate as last sent to the store; a mismatch forces a rewrite
+	writtenAsLate bool // the last write marked the change as stored only after it took effect
 }
 
 // lastChange identifies an instance's latest stored verdict change.
@@ -132,10 +132,10 @@ func (r *Writer) QueueAndWait(ctx context.Context, records []Record) {
 func (r *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(records) == 0 && !r.staged {
+	if len(records) == 0 && !r.needsCommit {
 		return nil, false
 	}
-	r.staged = false
+	r.needsCommit = false
 	select {
 	case <-r.written:
 		r.written = make(chan struct{})
@@ -199,11 +199,11 @@ func (r *Writer) nextBatch() (writes []store.Write) {
 	defer r.mu.Unlock()
 	r.recordsInFlight = min(len(r.pendingRecords), maxWritesPerCommit)
 	for _, w := range r.pendingRecords[:r.recordsInFlight] {
-		w.sentLateFlag = w.StoredLate
+		w.writtenAsLate = w.StoredLate
 		writes = append(writes, w.toStoreWrite())
 	}
-	r.writesInFlight = min(len(r.pendingWrites), maxWritesPerCommit-len(writes))
-	writes = append(writes, r.pendingWrites[:r.writesInFlight]...)
+	r.docsInFlight = min(len(r.pendingDocs), maxWritesPerCommit-len(writes))
+	writes = append(writes, r.pendingDocs[:r.docsInFlight]...)
 	r.instancesInFlight = map[string]instanceWrite{}
 	for id, w := range r.pendingInstances {
 		if len(writes) == maxWritesPerCommit {
@@ -222,20 +222,20 @@ func (r *Writer) finishBatch(committed bool) (morePending bool) {
 		rewrite := r.pendingRecords[:0:0]
 		for _, w := range r.pendingRecords[:r.recordsInFlight] {
 			r.addToIndex(w.Record)
-			if w.StoredLate != w.sentLateFlag {
+			if w.StoredLate != w.writtenAsLate {
 				rewrite = append(rewrite, w)
 			}
 		}
 		r.pendingRecords = append(rewrite, r.pendingRecords[r.recordsInFlight:]...)
-		r.pendingWrites = r.pendingWrites[r.writesInFlight:]
+		r.pendingDocs = r.pendingDocs[r.docsInFlight:]
 		for id, w := range r.instancesInFlight {
 			if r.pendingInstances[id] == w { // unchanged during the commit
 				delete(r.pendingInstances, id)
 			}
 		}
 	}
-	r.recordsInFlight, r.writesInFlight = 0, 0
-	left := len(r.pendingRecords) + len(r.pendingInstances) + len(r.pendingWrites)
+	r.recordsInFlight, r.docsInFlight = 0, 0
+	left := len(r.pendingRecords) + len(r.pendingInstances) + len(r.pendingDocs)
 	if left == 0 && committed {
 		select {
 		case <-r.written: // already closed
@@ -263,9 +263,9 @@ func (r *Writer) Counts() (late, dropped uint64) {
 func (r *Writer) StageWrite(w store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pendingWrites, r.staged = append(r.pendingWrites, w), true
-	if excess := len(r.pendingWrites) - maxPendingWrites; excess > 0 && r.writesInFlight == 0 {
-		r.pendingWrites = slices.Delete(r.pendingWrites, 0, excess)
+	r.pendingDocs, r.needsCommit = append(r.pendingDocs, w), true
+	if excess := len(r.pendingDocs) - maxPendingDocs; excess > 0 && r.docsInFlight == 0 {
+		r.pendingDocs = slices.Delete(r.pendingDocs, 0, excess)
 	}
 }
 
@@ -301,7 +301,7 @@ func (r *Writer) StageInstance(x registry.Instance) {
 	if old, known := r.instances[x.ID]; known && old == x {
 		return
 	}
-	r.instances[x.ID], r.pendingInstances[x.ID], r.staged = x, instanceWrite{instance: x}, true
+	r.instances[x.ID], r.pendingInstances[x.ID], r.needsCommit = x, instanceWrite{instance: x}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
@@ -309,7 +309,7 @@ func (r *Writer) StageDelete(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.instances, id)
-	r.pendingInstances[id], r.staged = instanceWrite{deleted: true}, true
+	r.pendingInstances[id], r.needsCommit = instanceWrite{deleted: true}, true
 }
 
 // archivable returns a service's records that exceed the count or age limit. It excludes each
@@ -373,7 +373,7 @@ func (r *Writer) StoredCount() (n int) {
 // CreateInstance stores an instance synchronously. It also reserves the service name, so that no
 // other source can register instances under it. Deleting the last such instance releases the name.
 func (r *Writer) CreateInstance(ctx context.Context, x registry.Instance) error {
-	err := r.names.Create(ctx, serviceOwnership(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
+	err := r.names.Create(ctx, newOwnershipRecord(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
 	if err != nil {
 		r.StageDelete(x.ID) // it may have been stored despite the error
 	}
@@ -387,7 +387,7 @@ func (r *Writer) RestoreReservations(source registry.Source, instances map[strin
 	for id, x := range instances {
 		if x.Source == source {
 			used[x.Service] = true
-			r.names.Track(serviceOwnership(x), store.Key{Kind: KindInstance, Name: id})
+			r.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance, Name: id})
 		}
 	}
 	for _, d := range reservations {
@@ -401,7 +401,8 @@ func (r *Writer) RestoreReservations(source registry.Source, instances map[strin
 	}
 }
 
-func serviceOwnership(x registry.Instance) ownership.Record {
+// newOwnershipRecord returns a record that reserves x's service name for x's source.
+func newOwnershipRecord(x registry.Instance) ownership.Record {
 	return ownership.Record{Service: x.Service, Source: string(x.Source)}
 }
 
@@ -423,7 +424,7 @@ func (r *Writer) Load(transitions, instances []store.Document) (map[string]Recor
 	clear(r.instances)
 	for _, d := range instances {
 		var x registry.Instance
-		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.Handle == 0 {
+		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.NumericID == 0 {
 			r.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}

@@ -11,7 +11,7 @@ import (
 func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
 	r, registered := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
 	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveBatchAgeSeconds + 100: "gone"} {
-		r.addToIndex(Record{Service: "s", Instance: id, Tick: tick, Registration: registry.Instance{Handle: 1}})
+		r.addToIndex(Record{Service: "s", Instance: id, Tick: tick, Registration: registry.Instance{NumericID: 1}})
 	}
 	names := func(now int64) (out []int64) {
 		for _, e := range r.archivable("s", now, registered) {

@@ -41,8 +41,8 @@ type Difference struct {
 	Source                     registry.Source
 	Scope                      string // the instance's group within the source, such as its host
 	Service, Instance          string
-	Kind                       string
-	SourceValue, RegistryValue string
+	Kind                       string // a constant such as Missing, or a differing field such as "address"
+	SourceValue, RegistryValue string // each side's value, for display; "-" if it lacks the instance
 }
 
 // Compare returns the state of each source, and where its instances differ from the registry's. With
@@ -160,4 +160,5 @@ func (inv *Inventory) runningInstances(reporter scopeID) []registry.Instance {
 	return slices.DeleteFunc(inv.reg.InScope(reporter.source, reporter.name), isGone)
 }
 
+// isGone reports whether the instance has exited or its removal is confirmed.
 func isGone(x registry.Instance) bool { return x.Gone }

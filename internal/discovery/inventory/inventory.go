@@ -80,8 +80,8 @@ func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
 		plannedStops: map[string]int64{}, withPendingRemovals: map[string]bool{},
 	}
-	for id, handle := range numericIDs {
-		inv.ensureState(id).numericID = handle
+	for id, numericID := range numericIDs {
+		inv.ensureState(id).numericID = numericID
 	}
 	for _, s := range cfg.Sources {
 		inv.sinks = append(inv.sinks, &sourceSink{
@@ -99,7 +99,7 @@ func (inv *Inventory) ensureState(id string) *instanceState {
 	return inv.instances[id]
 }
 
-// sinkOf returns the sink of inst's source, or an empty sink if that source was removed.
+// sinkOf returns the receiver of the reports from inst's source. It is empty for an unknown source.
 func (inv *Inventory) sinkOf(inst registry.Instance) *sourceSink {
 	for _, s := range inv.sinks {
 		if s.name == inst.Source {

@@ -21,6 +21,7 @@ type scopeID struct {
 	name   string
 }
 
+// contains reports whether x belongs to the host or other group of instances that id identifies.
 func (id scopeID) contains(x registry.Instance) bool {
 	return x.Source == id.source && x.Scope == id.name
 }
@@ -41,8 +42,8 @@ type scope struct {
 // so that an unchanged list need not be reprocessed in every tick.
 type listingSummary struct {
 	running int
-	ready   []evidence.SelfReport
-	unready []source.Instance // resubmitted one by one, so that Config.OnUnready is called
+	ready   []evidence.SelfReport // prebuilt evidence that each of these instances is ready
+	unready []source.Instance     // reprocessed every tick, so that Config.OnUnready is called for each
 }
 
 func sameListing(a, b source.Listing) bool {
@@ -67,7 +68,8 @@ func (sc *scope) instances() []source.Instance {
 	return sc.listing.Instances
 }
 
-// unsyncedScopes returns the instance lists that may differ from the registry, sorted by name.
+// unsyncedScopes returns the scopes whose instances may differ from the registry, sorted by name. A
+// scope is a group of instances reported together, such as those on one host.
 func (inv *Inventory) unsyncedScopes() (out []*scope) {
 	for _, s := range inv.sinks {
 		for _, sc := range s.scopes {
@@ -87,7 +89,8 @@ func (inv *Inventory) mayUpdate(reporter scopeID, inst source.Instance) bool {
 	return reporter.contains(x) || !known && !inst.Gone
 }
 
-// applyListing updates the registry from sc's instance list and submits each instance's readiness.
+// applyListing updates the registry from the latest instance list of one host or other group. It also
+// records each instance's readiness as evidence.
 func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 	l := registry.Listing{Source: sc.source, Scope: sc.name}
 	l.Repeated = sc.checkedAt != 0 && sc.checkedSerial == sc.listing.Serial &&
@@ -132,9 +135,9 @@ func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 // itself started the instance.
 func (inv *Inventory) toRegistryInstance(reporter scopeID, deployed bool, inst source.Instance) registry.Instance {
 	x := inst.Instance
-	x.Source, x.Scope, x.Handle = reporter.source, reporter.name, 0
+	x.Source, x.Scope, x.NumericID = reporter.source, reporter.name, 0
 	if state := inv.instances[x.ID]; state != nil {
-		x.Handle = state.numericID
+		x.NumericID = state.numericID
 	}
 	_, withdrawn := inv.plannedStops[x.ID]
 	x.Terminating = x.Terminating || withdrawn || deployed && barredByRoute(inv.cfg.Route(x.Service), inst)
@@ -206,9 +209,9 @@ func (inv *Inventory) submitReadiness(reporter scopeID, id string, r source.Read
 	}
 	self := inv.toSelfReport(x.Service, r)
 	if x.EverReady && (!self.Ready || self.Draining) {
-		inv.cfg.OnUnready(x.Handle, time.Now())
+		inv.cfg.OnUnready(x.NumericID, time.Now())
 	}
-	inv.cfg.Ingest.AddSelfReport(x.Handle, x.Handle, self)
+	inv.cfg.Ingest.AddSelfReport(x.NumericID, x.NumericID, self)
 	state := inv.ensureState(id)
 	state.readiness, state.renewedAt = r, inv.cfg.Eval.Now()
 }
@@ -246,8 +249,8 @@ func (inv *Inventory) summarize(sc *scope) *listingSummary {
 		switch s := inv.toSelfReport(i.Service, i.Readiness); {
 		case !sc.listing.ReadinessCurrent:
 		case s.Ready && !s.Draining:
-			handle, _ := inv.reg.Handle(i.ID)
-			out.ready = append(out.ready, evidence.SelfReport{Instance: handle, Self: s})
+			numericID, _ := inv.reg.NumericID(i.ID)
+			out.ready = append(out.ready, evidence.SelfReport{Instance: numericID, Self: s})
 		default:
 			out.unready = append(out.unready, i)
 		}

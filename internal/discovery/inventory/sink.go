@@ -18,9 +18,9 @@ type sourceSink struct {
 	inv     *Inventory
 	name    registry.Source
 	traits  source.Traits
-	refresh func(isTick bool) // asks the source for current instance lists; set before started is closed
+	refresh func(periodic bool) // polls the source; set before started is closed
 	started chan struct{}
-	scopes  map[string]*scope // latest instance lists, by host or other group name
+	scopes  map[string]*scope // groups of instances reported together, such as a host's, by name
 }
 
 // lock locks the inventory and returns the lock, for the caller to release.
@@ -35,14 +35,14 @@ func (s *sourceSink) isExcludedHost(name string) bool {
 }
 
 // Start marks the source as started. The inventory will call refresh to ask for current instance
-// lists. isTick is true for the regular once-per-second call.
-func (s *sourceSink) Start(refresh func(isTick bool)) {
+// lists. periodic is true for the regular once-per-second call.
+func (s *sourceSink) Start(refresh func(periodic bool)) {
 	s.refresh = refresh
 	close(s.started)
 }
 
-// Wake requests that instance exits be published without waiting for the once-per-second update.
-func (s *sourceSink) Wake() { s.inv.cfg.Wake() }
+// PublishExitsNow requests that instance exits be published before the next tick.
+func (s *sourceSink) PublishExitsNow() { s.inv.cfg.Wake() }
 
 // CountUnauthorized counts a request that was rejected because of its sender's identity.
 func (s *sourceSink) CountUnauthorized() {
@@ -57,7 +57,8 @@ func (s *sourceSink) Instances() (out []registry.Instance) {
 	return out
 }
 
-// SetListings replaces the instance lists of some scopes, such as hosts. They apply within a second.
+// SetListings replaces the instance lists of the given hosts or other groups. The next tick updates
+// the registry.
 func (s *sourceSink) SetListings(listings ...source.Listing) {
 	defer s.lock().Unlock()
 	for _, l := range listings {
@@ -93,9 +94,10 @@ func (s *sourceSink) Update(e source.Event) {
 	}
 }
 
-func (s *sourceSink) ReportReadiness(scope, id string, r source.Readiness) {
+// ReportReadiness records an instance's readiness as evidence. scope names the reporter, such as a host.
+func (s *sourceSink) ReportReadiness(scope, instanceID string, r source.Readiness) {
 	defer s.lock().Unlock()
-	s.inv.submitReadiness(scopeID{s.name, scope}, id, r)
+	s.inv.submitReadiness(scopeID{s.name, scope}, instanceID, r)
 }
 
 // ReportError records that a scope, such as a host, cannot list its instances. They stay registered.
@@ -120,19 +122,19 @@ func (s *sourceSink) Forget(scope string) {
 // PortEvidence reports whether probers or clients recently reached an instance, or were refused.
 func (s *sourceSink) PortEvidence(id string) (reached, refused bool) {
 	defer s.lock().Unlock()
-	handle, _ := s.inv.reg.Handle(id)
-	return s.inv.cfg.Eval.PortEvidence(handle)
+	numericID, _ := s.inv.reg.NumericID(id)
+	return s.inv.cfg.Eval.RecentConnections(numericID)
 }
 
 // Create adds an instance to the registry and waits until it is stored.
 func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 	x.Source = s.name
 	lock := s.lock()
-	if err := s.checkAddressLocked(x.Address); err != nil {
+	if err := s.checkAddressConflictLocked(x.Address); err != nil {
 		lock.Unlock()
 		return err
 	}
-	x, _ = s.inv.reg.Put(x) // assigns the handle
+	x, _ = s.inv.reg.Put(x) // assigns the numeric ID
 	s.inv.ensureState(x.ID).renewedAt = s.inv.cfg.Eval.Now()
 	lock.Unlock()
 	err := s.inv.cfg.Persist(ctx, x)
@@ -152,10 +154,10 @@ func (s *sourceSink) Create(ctx context.Context, x registry.Instance) error {
 // Conflict returns an error if an instance of another source has the address.
 func (s *sourceSink) Conflict(address string) error {
 	defer s.lock().Unlock()
-	return s.checkAddressLocked(address)
+	return s.checkAddressConflictLocked(address)
 }
 
-func (s *sourceSink) checkAddressLocked(address string) error {
+func (s *sourceSink) checkAddressConflictLocked(address string) error {
 	for x := range s.inv.reg.All() {
 		if x.Address == address && !x.Gone && x.Source != s.name {
 			return errcode.New(errcode.Invalid, "use another address",

@@ -23,13 +23,13 @@ const (
 
 // Instance is the identity, location and lifecycle state of a registered instance.
 type Instance struct {
-	ID       string `json:"id"`
-	Handle   uint32 `json:"handle"` // numeric ID used in health evidence; never reused within a store
-	Service  string `json:"service"`
-	Revision string `json:"revision,omitempty"`
-	Slot     string `json:"slot,omitempty"`
-	Host     string `json:"host,omitempty"`
-	Zone     string `json:"zone,omitempty"`
+	ID        string `json:"id"`
+	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
+	Service   string `json:"service"`
+	Revision  string `json:"revision,omitempty"`
+	Slot      string `json:"slot,omitempty"`
+	Host      string `json:"host,omitempty"`
+	Zone      string `json:"zone,omitempty"`
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
@@ -51,28 +51,28 @@ type Instance struct {
 
 // Registry holds all instances, indexed so that a query's cost depends on the size of its result.
 type Registry struct {
-	byID       map[string]*Instance
-	byHandle   map[uint32]*Instance // by numeric ID
-	gone       map[string]*Instance // instances with Gone set, by ID
-	byService  index
-	byScope    map[Source]index // by source, then by Instance.Scope (such as a host name)
-	bySource   map[Source]index // by source, then by service
-	nextHandle uint32           // numeric ID for the next new instance
+	byID          map[string]*Instance
+	byNumericID   map[uint32]*Instance
+	gone          map[string]*Instance // instances with Gone set, by ID
+	byService     index
+	byScope       map[Source]index // by source, then by Instance.Scope (such as a host name)
+	bySource      map[Source]index // by source, then by service
+	nextNumericID uint32           // for the next new instance
 }
 
-// New returns an empty Registry that assigns numeric instance IDs starting at lastHandle+1.
-func New(lastHandle uint32) *Registry {
+// New returns an empty Registry that assigns numeric instance IDs starting at lastNumericID+1.
+func New(lastNumericID uint32) *Registry {
 	return &Registry{
-		byID: map[string]*Instance{}, byHandle: map[uint32]*Instance{}, gone: map[string]*Instance{},
+		byID: map[string]*Instance{}, byNumericID: map[uint32]*Instance{}, gone: map[string]*Instance{},
 		byService: index{}, byScope: map[Source]index{}, bySource: map[Source]index{},
-		nextHandle: lastHandle + 1,
+		nextNumericID: lastNumericID + 1,
 	}
 }
 
-// Handle returns an instance's numeric ID (0 if unknown) and service. It is cheaper than Get.
-func (r *Registry) Handle(id string) (handle uint32, service string) {
+// NumericID returns an instance's numeric ID (0 if unknown) and service. It is cheaper than Get.
+func (r *Registry) NumericID(id string) (numericID uint32, service string) {
 	if x := r.byID[id]; x != nil {
-		return x.Handle, x.Service
+		return x.NumericID, x.Service
 	}
 	return 0, ""
 }
@@ -85,9 +85,9 @@ func (r *Registry) Get(id string) (Instance, bool) {
 	return Instance{}, false
 }
 
-// ByHandle returns the instance with the given numeric ID (handle).
-func (r *Registry) ByHandle(h uint32) (Instance, bool) {
-	if x := r.byHandle[h]; x != nil {
+// ByNumericID returns the instance with the given numeric ID.
+func (r *Registry) ByNumericID(numericID uint32) (Instance, bool) {
+	if x := r.byNumericID[numericID]; x != nil {
 		return *x, true
 	}
 	return Instance{}, false
@@ -121,8 +121,8 @@ func (r *Registry) ServicesFrom(source Source) []string {
 	return slices.Sorted(maps.Keys(r.bySource[source]))
 }
 
-// NextHandle returns the numeric ID (handle) that the next new instance will get.
-func (r *Registry) NextHandle() uint32 { return r.nextHandle }
+// NextNumericID returns the numeric ID that the next new instance will get.
+func (r *Registry) NextNumericID() uint32 { return r.nextNumericID }
 
 // Len returns the number of instances.
 func (r *Registry) Len() int { return len(r.byID) }
@@ -133,22 +133,22 @@ func (r *Registry) Put(x Instance) (stored Instance, changed bool) {
 	old := r.byID[x.ID]
 	switch {
 	case old != nil:
-		x.Handle, x.EverReady = old.Handle, x.EverReady || old.EverReady
+		x.NumericID, x.EverReady = old.NumericID, x.EverReady || old.EverReady
 		if *old == x {
 			return x, false
 		}
 		r.Remove(x.ID)
-	case x.Handle == 0:
-		x.Handle, r.nextHandle = r.nextHandle, r.nextHandle+1
+	case x.NumericID == 0:
+		x.NumericID, r.nextNumericID = r.nextNumericID, r.nextNumericID+1
 	default:
-		r.nextHandle = max(r.nextHandle, x.Handle+1)
+		r.nextNumericID = max(r.nextNumericID, x.NumericID+1)
 	}
 	r.insert(x)
 	return x, true
 }
 
 func (r *Registry) insert(x Instance) {
-	r.byID[x.ID], r.byHandle[x.Handle] = &x, &x
+	r.byID[x.ID], r.byNumericID[x.NumericID] = &x, &x
 	r.byService.add(x.Service, &x)
 	if r.bySource[x.Source] == nil {
 		r.bySource[x.Source], r.byScope[x.Source] = index{}, index{}
@@ -167,7 +167,7 @@ func (r *Registry) Remove(id string) {
 		return
 	}
 	delete(r.byID, id)
-	delete(r.byHandle, x.Handle)
+	delete(r.byNumericID, x.NumericID)
 	delete(r.gone, id)
 	r.byService.remove(x.Service, id)
 	r.bySource[x.Source].remove(x.Service, id)

@@ -107,13 +107,13 @@ func TestPut_NeverReusesHandles(t *testing.T) {
 	seen := map[uint32]bool{}
 	for i := range 20 {
 		x, _ := r.Put(Instance{ID: fmt.Sprint(i), Service: "s"})
-		if x.Handle <= 7 || seen[x.Handle] {
-			t.Fatalf("handle %d was reused", x.Handle)
+		if x.NumericID <= 7 || seen[x.NumericID] {
+			t.Fatalf("handle %d was reused", x.NumericID)
 		}
-		seen[x.Handle] = true
+		seen[x.NumericID] = true
 		r.Remove(x.ID)
 	}
-	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.byService) != 0 {
+	if _, ok := r.ByNumericID(8); ok || r.Len() != 0 || len(r.byService) != 0 {
 		t.Error("registry is not empty after removing all instances")
 	}
 }

@@ -16,8 +16,8 @@ type Listing struct {
 // SyncResult describes how [Registry.Sync] changed the registered instances.
 type SyncResult struct {
 	Changed     []Instance // added or modified
-	Gone        []Instance // removed by this listing
-	Unconfirmed []Instance // omitted, but retained until another listing confirms it
+	Gone        []Instance // no longer reported by the source, and now marked as gone
+	Unconfirmed []Instance // no longer reported, but kept until a second report confirms their absence
 }
 
 // massRemovalPermille is the share of a service's instances, in thousandths, above which an
@@ -68,11 +68,11 @@ func (r *Registry) runningByService(listing Listing) map[string][]*Instance {
 	return out
 }
 
-// recordOmission marks an instance as gone because its source no longer lists it, and adds it to
-// result. With needsConfirmation, the first omission is only counted. A repeated listing is not a
-// second omission.
-func (r *Registry) recordOmission(x Instance, needsConfirmation, repeatedListing bool, result *SyncResult) {
-	if needsConfirmation && repeatedListing && x.MissedListings > 0 {
+// recordOmission handles an instance that its source no longer reports, and adds it to result. The
+// instance is marked as gone at once, or after two reports if needsConfirmation is set.
+// duplicateReport is true if this report was already processed.
+func (r *Registry) recordOmission(x Instance, needsConfirmation, duplicateReport bool, result *SyncResult) {
+	if needsConfirmation && duplicateReport && x.MissedListings > 0 {
 		return
 	}
 	x.MissedListings++

@@ -31,10 +31,10 @@ const (
 	PolicyHint   = "see docs/reference/service-policy.md for the fields"
 )
 
-// Store reads and writes settings.
+// Store reads and writes services' health contracts and policies.
 type Store struct {
 	Records store.Store
-	Bucket  bucket.Bucket // holds archived changes
+	Bucket  bucket.Bucket // holds the archived history of edits to contracts and policies
 }
 
 // ChangeRequest identifies the service to change and the author of the change.
@@ -60,16 +60,16 @@ func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, decla
 	return p, declared, err
 }
 
-// SetContract validates, stores and returns a health contract. hasProfile is true if the user set
-// c.Profile explicitly. Otherwise, a service with static endpoints gets an outcomes-only profile.
-func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
+// SetContract validates, stores and returns a health contract. explicitSignals is true if the user
+// chose the health signals in c.Profile. For static endpoints, the default is request outcomes only.
+func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.Contract, explicitSignals bool) (eligibility.Contract, error) {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
 		return c, err
 	}
 	if owner == ownership.Static {
-		if !hasProfile {
-			c.Profile = eligibility.Profile{Outcomes: true}
+		if !explicitSignals {
+			c.Profile = eligibility.SignalSet{Outcomes: true}
 		} else if c.Profile.Probe || c.Profile.Self {
 			err = errors.New("profile: a static service supports only outcomes, not probes or self-reports")
 		}
@@ -119,7 +119,7 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, s
 	return tx.Commit(ctx, st)
 }
 
-// Changes returns a service's last limit contract and policy changes, oldest first.
+// Changes returns up to limit recent changes to a service's health contract and policy, oldest first.
 func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.PolicyChange, error) {
 	all, err := records.List[history.PolicyChange](ctx, s.Records, history.KindPolicyChange, name+".")
 	if err != nil {

@@ -47,8 +47,8 @@ type Sink interface {
 	Instances() []registry.Instance
 	// SetListings replaces the instance lists of some scopes, effective at the next tick.
 	SetListings(...Listing)
-	// Wake publishes the exits of listed instances without waiting for the next tick.
-	Wake()
+	// PublishExitsNow asks discovery to call refresh and publish instance exits before the next tick.
+	PublishExitsNow()
 	// Update adds, changes or removes one instance.
 	Update(Event)
 	// ReportReadiness submits an instance's current readiness as evidence.
@@ -74,7 +74,7 @@ type Registrar interface {
 	CountUnauthorized()
 }
 
-// Instance is an instance as its source reports it. Discovery fills in the Source and Handle fields.
+// Instance is an instance as its source reports it. Discovery fills in the Source and NumericID.
 type Instance struct {
 	registry.Instance
 	// RevisionUID distinguishes revisions that have had the same name.
@@ -98,23 +98,25 @@ type Event struct {
 	Verified bool
 }
 
-// Listing is the full list of instances in one scope, such as a host. Registered instances that it
-// omits are removed. An unexpected loss of most of a service's instances needs confirmation first.
+// Listing is the full list of instances in one scope, such as a host. Discovery removes registered
+// instances that the list omits.
+//
+// If most of a service's instances vanish unexpectedly, discovery first waits for confirmation: a
+// list with a new Serial or, if Watching is set, a delay of ConfirmTicks.
 type Listing struct {
 	Scope string
-	// Instances must not be modified afterwards. Passing the same slice again costs nothing.
+	// Instances must not be modified once passed to SetListings. Reusing an unchanged slice is cheap.
 	Instances []Instance
 	// Partial means that the list is incomplete. Only its instances with Gone set are applied.
 	Partial bool
-	// Serial changes whenever the source reads the list afresh. A fresh read confirms removals.
+	// Serial changes whenever the source fetches the whole list again.
 	Serial uint64
-	// Watching means that the source is notified of every change. Removals are then also confirmed by
-	// waiting ConfirmTicks.
+	// Watching means that the source is notified of every change to the list.
 	Watching bool
 	// ExitExpected reports whether an omitted instance is known to have stopped. It may be nil, and
 	// must not block.
 	ExitExpected func(registry.Instance) bool
-	// ReadinessCurrent means that the instances' Readiness counts as fresh evidence every second.
+	// ReadinessCurrent means that each instance's Readiness is up to date, and so usable as evidence.
 	ReadinessCurrent bool
 	// Age is the time since the source last had contact with the scope.
 	Age time.Duration

@@ -17,11 +17,10 @@ import (
 // Message is a deterministic protobuf encoding. Each method appends to it and returns the result.
 type Message []byte
 
-func (m Message) varint(n uint64) Message { return binary.AppendUvarint(m, n) }
+func (m Message) appendVarint(n uint64) Message { return binary.AppendUvarint(m, n) }
 
-// delimited appends s as a length-delimited protobuf field with the given number.
-func (m Message) delimited(field uint64, s string) Message {
-	return append(m.varint(field<<3|2).varint(uint64(len(s))), s...)
+func (m Message) appendDelimited(field uint64, s string) Message {
+	return append(m.appendVarint(field<<3|2).appendVarint(uint64(len(s))), s...)
 }
 
 // Int appends an integer or enum field.
@@ -29,7 +28,7 @@ func (m Message) Int(field uint64, n int64) Message {
 	if n == 0 {
 		return m
 	}
-	return m.varint(field << 3).varint(uint64(n))
+	return m.appendVarint(field << 3).appendVarint(uint64(n))
 }
 
 // Bool appends a bool field.
@@ -45,13 +44,13 @@ func (m Message) Text(field uint64, s string) Message {
 	if s == "" {
 		return m
 	}
-	return m.delimited(field, s)
+	return m.appendDelimited(field, s)
 }
 
 // List appends a repeated string field.
 func (m Message) List(field uint64, list []string) Message {
 	for _, s := range list {
-		m = m.delimited(field, s)
+		m = m.appendDelimited(field, s)
 	}
 	return m
 }
@@ -59,7 +58,7 @@ func (m Message) List(field uint64, list []string) Message {
 // Map appends a map<string, string> field.
 func (m Message) Map(field uint64, entries map[string]string) Message {
 	for _, k := range slices.Sorted(maps.Keys(entries)) {
-		m = m.Nested(field, Message{}.delimited(1, k).delimited(2, entries[k]))
+		m = m.Nested(field, Message{}.appendDelimited(1, k).appendDelimited(2, entries[k]))
 	}
 	return m
 }
@@ -70,7 +69,9 @@ func (m Message) Duration(field uint64, d time.Duration) Message {
 }
 
 // Nested appends a message field, even if the message is empty.
-func (m Message) Nested(field uint64, sub Message) Message { return m.delimited(field, string(sub)) }
+func (m Message) Nested(field uint64, sub Message) Message {
+	return m.appendDelimited(field, string(sub))
+}
 
 // Raw appends already encoded fields that this program does not recognize. It must be called last.
 func (m Message) Raw(f view.RawFields) Message { return append(m, f...) }

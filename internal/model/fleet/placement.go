@@ -47,7 +47,7 @@ func (verify TokenVerifier) VerifyPlacement(token, host, instance string) (Place
 }
 
 // Authorize checks that the signed token entitles a host to run inst. inst.Host must be the host's
-// authenticated name. Revocation is checked separately, with routetable.Route.Revokes.
+// authenticated name. Revocation is checked separately, with routetable.Route.IsRevoked.
 func (verify TokenVerifier) Authorize(token string, inst Instance) error {
 	p, err := verify.VerifyPlacement(token, inst.Host, inst.ID)
 	if err != nil {

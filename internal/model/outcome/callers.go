@@ -118,7 +118,7 @@ func (b *Breakdown) isFull() bool {
 	return len(*b) > MaxLabels || len(*b) == MaxLabels && b.indexOfCaller(Label{}) < 0
 }
 
-// nextToEvict returns the index of the zone or revision name with the highest hash, or -1.
+// nextToEvict returns the index of the entry to drop from b when it is full, or -1 if there is none.
 func (b *Breakdown) nextToEvict() (at int) {
 	at = -1
 	for i := range *b {
@@ -129,12 +129,14 @@ func (b *Breakdown) nextToEvict() (at int) {
 	return at
 }
 
-// Total sums an instance's request results from healthy clients and from mostly failing clients.
-func Total(healthyClients Outcomes, failingClients *[NumDimensions]Breakdown) Outcomes {
-	for i := range failingClients[ByZone] { // both dimensions have the same total
-		Accumulate(&healthyClients, failingClients[ByZone][i].Outcomes)
+// Total sums an instance's request results from all clients. failingTotals covers the clients for
+// which at least half of all requests failed, and healthyTotal covers the rest. failingTotals holds
+// the same results grouped by zone and by revision, so only one grouping is added.
+func Total(healthyTotal Outcomes, failingTotals *[NumDimensions]Breakdown) Outcomes {
+	for i := range failingTotals[ByZone] {
+		Accumulate(&healthyTotal, failingTotals[ByZone][i].Outcomes)
 	}
-	return healthyClients
+	return healthyTotal
 }
 
 // Tally sums one second of a service's request results from callers in one zone or revision.

@@ -8,26 +8,26 @@ import (
 
 // Sample counts requests to one instance, for comparison with the service's other instances.
 type Sample struct {
-	Results, Failed uint64 // all requests, and those that failed
-	Compared        uint64 // requests from clients that also called other instances
-	Expected        uint64 // failures predicted among Compared at the other instances' rate, times 1000
+	Results, Failed       uint64 // all requests, and those that failed
+	Compared              uint64 // requests from clients that also called other instances
+	ExpectedMilliFailures uint64 // failures expected among Compared at the other instances' rate, times 1000
 }
 
 func (s Sample) Plus(o Sample) Sample {
-	return Sample{s.Results + o.Results, s.Failed + o.Failed, s.Compared + o.Compared, s.Expected + o.Expected}
+	return Sample{s.Results + o.Results, s.Failed + o.Failed, s.Compared + o.Compared, s.ExpectedMilliFailures + o.ExpectedMilliFailures}
 }
 
 func (s Sample) Minus(o Sample) Sample {
 	sub := func(a, b uint64) uint64 { return a - min(a, b) }
 	return Sample{
 		sub(s.Results, o.Results), sub(s.Failed, o.Failed),
-		sub(s.Compared, o.Compared), sub(s.Expected, o.Expected),
+		sub(s.Compared, o.Compared), sub(s.ExpectedMilliFailures, o.ExpectedMilliFailures),
 	}
 }
 
 // Halved divides all request counts by two, so that older requests weigh less.
 func (s Sample) Halved() Sample {
-	return Sample{s.Results / 2, s.Failed / 2, s.Compared / 2, s.Expected / 2}
+	return Sample{s.Results / 2, s.Failed / 2, s.Compared / 2, s.ExpectedMilliFailures / 2}
 }
 
 // ClientFailures holds one client's request counts for an instance. Reports in which nothing failed

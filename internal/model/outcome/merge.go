@@ -13,12 +13,12 @@ type Observation struct {
 	Timing                          *Timing // nil if not measured
 }
 
-// Merged sums one second of request results for an instance from all clients of a relay.
-type Merged struct {
-	Instance string
-	Outcomes
-	Partition
-	Stats Stats
+// MergedOutcomes sums one second of request results for an instance from all clients of a relay.
+type MergedOutcomes struct {
+	Instance  string
+	Outcomes        // totals, capped per client
+	Partition       // the same totals, split by whether most of a client's requests failed
+	Stats     Stats // uncapped request counts and timings
 }
 
 // Partition splits an instance's request results between failing and healthy clients. A client is
@@ -46,11 +46,11 @@ type ServiceSubtotal struct {
 
 // MergedBatch is what a relay sends each second: the sum of its clients' request results.
 type MergedBatch struct {
-	Sequence  uint64            // increases on a stream; set by the sender
-	Instances []Merged          // totals per instance, in order of first report
-	Services  []ServiceSubtotal // totals per caller zone or revision, sorted by service
-	Labels    []string          // zone and revision names, referred to by index
-	Reports   int               // number of client reports merged
+	Sequence         uint64            // increases on a stream; set by the sender
+	Instances        []MergedOutcomes  // totals per instance, in order of first report
+	ServiceSubtotals []ServiceSubtotal // one entry per service and caller zone or revision, sorted by service
+	Labels           []string          // zone and revision names, referred to by index
+	Reports          int               // number of client reports merged
 }
 
 // MaxBatchLabels limits the zone and revision names in a [MergedBatch]. Further names are omitted.
@@ -67,7 +67,7 @@ type Merger struct {
 	order        []*pendingTotals          // values of pending, in order of first report
 	tick         int64                     // the current second; Flush advances it
 	reports      int                       // reports merged in this second
-	scanID       uint64                    // numbers each scan of a report, to detect duplicates
+	passID       uint64                    // numbers each pass over a report, to detect duplicates
 	discarded    map[DiscardReason]uint64
 	reportTotals map[string]Counts                  // the current report's totals, keyed by service
 	tallies      map[string]*[NumDimensions][]Tally // totals per caller zone and revision, by service
@@ -78,10 +78,10 @@ type Merger struct {
 
 // pendingTotals accumulates an instance's request results for the current second.
 type pendingTotals struct {
-	Merged
-	stats          Accumulator
-	failingClients [NumDimensions]Breakdown // results from clients whose requests mostly failed
-	lastScanID     uint64                   // used to detect an instance listed twice in one report
+	MergedOutcomes
+	stats         Accumulator
+	failingTotals [NumDimensions]Breakdown // results from clients whose requests mostly failed
+	lastPassID    uint64                   // used to detect an instance listed twice in one report
 }
 
 // NewMerger returns an empty Merger. service looks up the service that an instance belongs to.
@@ -97,9 +97,9 @@ func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation
 	m.reports++
 	shared := m.identities.RecordReport(stream, m.tick)
 	clear(m.reportTotals)
-	m.scanID += 2
+	m.passID += 2
 	for i := range observations { // first pass: per-service totals for the peer comparison
-		if service, row, ok := m.parseObservation(&observations[i]); ok && m.firstInScan(observations[i].Instance, m.scanID) {
+		if service, row, ok := m.parseObservation(&observations[i]); ok && m.markSeen(observations[i].Instance, m.passID) {
 			n, failed := row.Capped()
 			f := m.reportTotals[service]
 			m.reportTotals[service] = Counts{f.Results + uint64(n), f.Failed + uint64(failed)}
@@ -118,7 +118,7 @@ func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation
 			m.discarded[UnknownInstance]++
 		case !ok:
 			m.discarded[OutOfRange]++
-		case !m.firstInScan(observations[i].Instance, m.scanID+1):
+		case !m.markSeen(observations[i].Instance, m.passID+1):
 			m.discarded[TooMany]++
 		default:
 			m.addCounts(stream, shared, observations[i].Instance, m.reportTotals[service], row)
@@ -134,17 +134,17 @@ func (m *Merger) parseObservation(s *Observation) (service string, row InstanceC
 	return service, row, ok && row.Valid()
 }
 
-// firstInScan reports whether this is the first call for the instance with this scanID, to detect
-// duplicates in a report. It adds the instance to m.pending if needed.
-func (m *Merger) firstInScan(instance string, scanID uint64) bool {
+// markSeen marks an instance as seen in one pass over a client's report, and reports whether this
+// is its first occurrence in that pass. It creates the instance's totals for this second if needed.
+func (m *Merger) markSeen(instance string, passID uint64) bool {
 	x := m.pending[instance]
 	if x == nil {
-		x = &pendingTotals{Merged: Merged{Instance: instance}}
+		x = &pendingTotals{MergedOutcomes: MergedOutcomes{Instance: instance}}
 		m.pending[instance] = x
 		m.order = append(m.order, x)
 	}
-	first := x.lastScanID != scanID
-	x.lastScanID = scanID
+	first := x.lastPassID != passID
+	x.lastPassID = passID
 	return first
 }
 
@@ -166,7 +166,7 @@ func (m *Merger) addCounts(stream *Stream, sharesQuota bool, instance string, se
 		x = m.quotas[instance].Scale(x, m.tick)
 	}
 	if x.OK+x.Failed > 0 {
-		stream.Record(&o.Outcomes, &o.failingClients, serviceTotal, x)
+		stream.Record(&o.Outcomes, &o.failingTotals, serviceTotal, x)
 	}
 }
 
@@ -194,30 +194,30 @@ func (m *Merger) Flush() MergedBatch {
 	indexes := map[Label]int{} // 1-based index into Labels
 	for _, x := range m.order {
 		healthy := x.Outcomes
-		x.Outcomes, x.Stats = Total(healthy, &x.failingClients), x.stats.Stats()
+		x.Outcomes, x.Stats = Total(healthy, &x.failingTotals), x.stats.Stats()
 		if x.Stats.Requests == 0 {
 			continue
 		}
-		if len(x.failingClients[ByZone]) > 0 {
-			x.Partition = Partition{out.encodeBreakdown(x.failingClients[ByZone], indexes), out.encodeBreakdown(x.failingClients[ByRevision], indexes), healthy}
+		if len(x.failingTotals[ByZone]) > 0 {
+			x.Partition = Partition{out.encodeBreakdown(x.failingTotals[ByZone], indexes), out.encodeBreakdown(x.failingTotals[ByRevision], indexes), healthy}
 		}
-		out.Instances = append(out.Instances, x.Merged)
+		out.Instances = append(out.Instances, x.MergedOutcomes)
 	}
 	for service, all := range m.tallies {
 		for k := range NumDimensions {
 			for _, t := range all[k] {
-				out.Services = append(out.Services, ServiceSubtotal{service, k == ByRevision, out.labelIndex(t.Caller, indexes), t.Results, t.Failed, t.Reporters, t.Failing})
+				out.ServiceSubtotals = append(out.ServiceSubtotals, ServiceSubtotal{service, k == ByRevision, out.labelIndex(t.Caller, indexes), t.Results, t.Failed, t.Reporters, t.Failing})
 			}
 		}
 	}
 	for service, some := range m.unlabeled {
 		for k := range NumDimensions {
 			if some[k] && m.tallies[service] != nil {
-				out.Services = append(out.Services, ServiceSubtotal{Service: service, IsRevision: k == ByRevision})
+				out.ServiceSubtotals = append(out.ServiceSubtotals, ServiceSubtotal{Service: service, IsRevision: k == ByRevision})
 			}
 		}
 	}
-	slices.SortStableFunc(out.Services, func(a, b ServiceSubtotal) int { return cmp.Compare(a.Service, b.Service) })
+	slices.SortStableFunc(out.ServiceSubtotals, func(a, b ServiceSubtotal) int { return cmp.Compare(a.Service, b.Service) })
 	m.pending, m.order, m.reports = map[string]*pendingTotals{}, nil, 0
 	clear(m.tallies)
 	clear(m.unlabeled)

@@ -15,16 +15,16 @@ type Outcomes struct {
 	Unanswered uint32
 	// Compared counts the results from clients that also called peers.
 	Compared uint32
-	// Expected predicts the failures among the Compared results from the failure rate at peers.
-	// 1000 is one failure. Expected failures do not count against the instance.
-	Expected  uint64
-	Reporters ClientSet // all clients that reported results
-	Failing   ClientSet // clients that failed clearly more here than at peers, or failed and called no peer
-	Refused   ClientSet // clients whose connection was refused
+	// ExpectedMilliFailures is how many of the Compared results would have failed at the peers' failure
+	// rate, times 1000. That many failures do not count against the instance.
+	ExpectedMilliFailures uint64
+	Reporters             ClientSet // all clients that reported results
+	Failing               ClientSet // clients that failed clearly more here than at peers, or failed and called no peer
+	Refused               ClientSet // clients whose connection was refused
 	// PeerResults and PeerFailed count requests to peers since this instance's previous Outcomes.
 	PeerResults, PeerFailed uint32
-	// Sources has the names and counts of the clients that reported the most failures.
-	Sources FailuresByClient
+	// TopFailingClients has the names and counts of the clients that reported the most failures.
+	TopFailingClients FailuresByClient
 }
 
 // ClientSet is an approximate set of clients. Each client's identity is hashed to one of 64 bits.
@@ -38,7 +38,7 @@ func (s ClientSet) Count() int { return bits.OnesCount64(uint64(s)) }
 
 // Sample returns only the request and failure counts of x.
 func (x Outcomes) Sample() Sample {
-	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
+	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.ExpectedMilliFailures}
 }
 
 // Limits on the request results that one client reports.
@@ -47,10 +47,10 @@ const (
 	MaxResultsPerClient = 20
 	// MaxCount is the largest plausible number of successes or failures per instance and second.
 	MaxCount = 1 << 20
-	// MaxRows limits the instances in a batch. A larger batch is rejected entirely.
-	MaxRows = 20_000
-	// failingMargin is how far an instance's failure rate must exceed that of other instances, in
-	// thousandths, for the client to be added to [Outcomes.Failing].
+	// MaxBatchInstances limits the instances in a batch. A larger batch is rejected entirely.
+	MaxBatchInstances = 20_000
+	// failingMargin is 10 percentage points, in thousandths. A client counts an instance as failing if
+	// its failure rate exceeds that of the other instances by more than this.
 	failingMargin = 100
 )
 
@@ -101,9 +101,9 @@ func Accumulate(total *Outcomes, x Outcomes) {
 	total.Failed += x.Failed
 	total.Unanswered += x.Unanswered
 	total.Compared += x.Compared
-	total.Expected += x.Expected
+	total.ExpectedMilliFailures += x.ExpectedMilliFailures
 	total.Reporters |= x.Reporters
 	total.Failing |= x.Failing
 	total.Refused |= x.Refused
-	total.Sources = total.Sources.Merge(x.Sources)
+	total.TopFailingClients = total.TopFailingClients.Merge(x.TopFailingClients)
 }

@@ -46,10 +46,11 @@ type Quota struct {
 	usage [64]quotaUsage // by identity hash; colliding identities share a limit
 }
 
-// quotaUsage counts one identity's request results against its per-second limit.
+// quotaUsage counts one identity's request results against its per-second limit. Counts above the
+// limit are scaled down, which can leave fractions of a result.
 type quotaUsage struct {
 	prev, cur                    uint16 // results reported in the previous and current second
-	okRemainder, failedRemainder uint16 // left over from scaling the counts down, in 1/65536
+	okRemainder, failedRemainder uint16 // fractions carried over to the next report, in units of 1/65536
 	refusalCounted               bool   // a refused connection has been counted this second
 }
 
@@ -68,7 +69,7 @@ func (v *Quota) Scale(x Outcomes, tick int64) Outcomes {
 		x.Failed, u.refusalCounted = max(x.Failed, 1), true
 	}
 	if x.Compared > 0 {
-		x.Compared, x.Expected = x.OK+x.Failed, x.Expected/uint64(n)*uint64(x.OK+x.Failed)
+		x.Compared, x.ExpectedMilliFailures = x.OK+x.Failed, x.ExpectedMilliFailures/uint64(n)*uint64(x.OK+x.Failed)
 	}
 	x.Unanswered = min(x.Unanswered, x.Failed)
 	if x.Failed == 0 {

@@ -18,11 +18,10 @@ func NewStream(identity string) *Stream {
 }
 
 // Admit reports whether to accept a batch of request results. It rejects batches that are too large,
-// repeated or too frequent, and adds batchSize to discarded. It also counts invalid zone and revision
-// names there.
+// repeated or too frequent. For a rejected batch, it adds batchSize to discarded[reason].
 func (t *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map[DiscardReason]uint64) bool {
 	switch {
-	case batchSize > MaxRows:
+	case batchSize > MaxBatchInstances:
 		discarded[TooLarge] += uint64(batchSize)
 		return false
 	case sequence <= t.lastSequence:
@@ -34,7 +33,7 @@ func (t *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map
 		discarded[TooMany] += uint64(batchSize)
 		return false
 	}
-	if t.caller.invalid > 0 {
+	if t.caller.invalid > 0 { // an invalid zone or revision name is counted, but rejects nothing
 		discarded[Misnamed] += t.caller.invalid
 	}
 	return true
@@ -86,26 +85,26 @@ func (t *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, 
 		return x
 	}
 	rate := (serviceTotal.Failed - uint64(failed)) * 1000 / others
-	x.Compared, x.Expected = requests, uint64(requests)*rate
+	x.Compared, x.ExpectedMilliFailures = requests, uint64(requests)*rate
 	if uint64(failed)*1000 > uint64(requests)*(rate+failingMargin) {
 		x.Failing = x.Failing.With(reporter)
 	}
 	return x
 }
 
-// Record adds the client's results to one of an instance's two totals. It uses failingClients if at
-// least half of serviceTotal, the client's requests to all instances, failed. Keeping those apart
-// shows whether the client's own zone or revision is at fault.
-func (t *Stream) Record(healthyClients *Outcomes, failingClients *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
+// Record adds the client's results for one instance to either healthyTotal or failingTotals.
+// serviceTotal counts the client's requests to all instances. If at least half of those failed, the
+// results go to failingTotals, under the client's zone and revision, which may be at fault.
+func (t *Stream) Record(healthyTotal *Outcomes, failingTotals *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
 	if results.Failed > 0 {
-		results.Sources = FailuresByClient{{Identity: t.identity, Sample: results.Sample()}}
+		results.TopFailingClients = FailuresByClient{{Identity: t.identity, Sample: results.Sample()}}
 	}
 	if !t.caller.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
-		Accumulate(healthyClients, results)
+		Accumulate(healthyTotal, results)
 		return
 	}
 	for k := range NumDimensions {
-		failingClients[k].Add(t.caller.labels[k], results)
+		failingTotals[k].Add(t.caller.labels[k], results)
 	}
 }
 

@@ -1,7 +1,7 @@
 package outcome
 
-// MaxMergedRows limits the instances in a relay's batch. A larger batch is rejected entirely.
-const MaxMergedRows = 100_000
+// MaxRelayBatchInstances limits the instances in a relay's batch. A larger batch is rejected entirely.
+const MaxRelayBatchInstances = 100_000
 
 // SumsTo reports whether the request counts, split by zone and split by revision, both add up to
 // total. It returns true if the counts are not split at all.
@@ -12,22 +12,22 @@ func (split *Partition) SumsTo(total *Outcomes) bool {
 	return split.subtotalsSumTo(total, split.Zones) && split.subtotalsSumTo(total, split.Revisions)
 }
 
-// subtotalsSumTo reports whether the failing clients' subtotals are valid, and equal total when the
-// healthy clients' request counts are added.
+// subtotalsSumTo reports whether the request counts are valid and add up: split.Healthy plus all
+// subtotals must equal total. subtotals is either split.Zones or split.Revisions.
 func (split *Partition) subtotalsSumTo(total *Outcomes, subtotals []Subtotal) bool {
 	if len(subtotals) == 0 || len(subtotals) > MaxLabels+1 || !validClientCounts(&split.Healthy) {
 		return false
 	}
 	sum := split.Healthy
-	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.Expected, total.Expected+1)
+	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.ExpectedMilliFailures, total.ExpectedMilliFailures+1)
 	for _, p := range subtotals {
 		if !validClientCounts(&p.Outcomes) {
 			return false
 		}
-		ok, failed, compared, expected = ok+uint64(p.OK), failed+uint64(p.Failed), compared+uint64(p.Compared), expected+min(p.Expected, total.Expected+1)
+		ok, failed, compared, expected = ok+uint64(p.OK), failed+uint64(p.Failed), compared+uint64(p.Compared), expected+min(p.ExpectedMilliFailures, total.ExpectedMilliFailures+1)
 		Accumulate(&sum, p.Outcomes)
 	}
-	return ok == uint64(total.OK) && failed == uint64(total.Failed) && compared == uint64(total.Compared) && expected == total.Expected &&
+	return ok == uint64(total.OK) && failed == uint64(total.Failed) && compared == uint64(total.Compared) && expected == total.ExpectedMilliFailures &&
 		sum.Reporters == total.Reporters && sum.Failing == total.Failing && sum.Refused == total.Refused &&
 		sum.Unanswered == total.Unanswered
 }
@@ -37,7 +37,7 @@ func (split *Partition) subtotalsSumTo(total *Outcomes, subtotals []Subtotal) bo
 func Plausible(x *Outcomes, numReports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= MaxResultsPerClient*uint64(numReports) && uint64(x.Reporters.Count()) <= uint64(numReports) && (all == 0) == (x.Reporters == 0) &&
-		uint64(x.Compared) <= all && x.Expected <= uint64(x.Compared)*1000 &&
+		uint64(x.Compared) <= all && x.ExpectedMilliFailures <= uint64(x.Compared)*1000 &&
 		x.Unanswered <= x.Failed &&
 		x.Failing&^x.Reporters == 0 && x.Refused&^x.Reporters == 0 && (x.Failed > 0 || x.Failing|x.Refused == 0) &&
 		validClientCounts(x)
@@ -49,13 +49,13 @@ const maxIdentityBytes = 512
 // validClientCounts reports whether the per-client request counts in x fit within its totals.
 func validClientCounts(x *Outcomes) bool {
 	row := x.Sample()
-	for _, s := range x.Sources {
+	for _, s := range x.TopFailingClients {
 		if len(s.Identity) > maxIdentityBytes || s.Results > row.Results ||
-			s.Failed > min(s.Results, row.Failed) || s.Compared > s.Results || s.Expected > row.Expected {
+			s.Failed > min(s.Results, row.Failed) || s.Compared > s.Results || s.ExpectedMilliFailures > row.ExpectedMilliFailures {
 			return false
 		}
 	}
-	return len(x.Sources) <= MaxFailureReporters
+	return len(x.TopFailingClients) <= MaxFailureReporters
 }
 
 // DiscardReason is why a report about an instance's health was discarded.

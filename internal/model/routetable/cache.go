@@ -162,24 +162,24 @@ func validateDelta(d Delta) error {
 	return nil
 }
 
-// updateServing rebuilds c's serving table by applying d to oldCache's. It returns the services that
-// d removed without a tombstone; their old routes stay in use.
-func (c *Cache) updateServing(d Delta, oldCache *Cache, validate func(Route) error) []string {
+// updateServing sets the table that c routes requests with, by applying delta to oldCache.Serving().
+// It returns the services that vanished without being marked as deleted. They keep their old routes.
+func (c *Cache) updateServing(delta Delta, oldCache *Cache, validate func(Route) error) []string {
 	s := servingBuilder{
 		tableEditor: newEditor(oldCache.Serving()),
 		rejected:    maps.Clone(c.rejected),
 		orphaned:    maps.Clone(c.orphaned),
 	}
-	for _, r := range d.Changed {
+	for _, r := range delta.Changed {
 		s.add(c.received.entry(r.Service), validate)
 	}
-	gone := d.Dropped
-	if d.Full() {
+	gone := delta.Dropped
+	if delta.Full() {
 		gone = oldCache.Serving().missingFrom(c.received)
 		s.pruneRejections(c.received)
 	}
 	orphans := s.dropOrOrphan(gone, oldCache.Received())
-	s.releaseClaimedHosts(d.Changed)
-	c.serving, c.rejected, c.orphaned = s.build(d.To, d.Epoch), s.rejected, s.orphaned
+	s.releaseClaimedHosts(delta.Changed)
+	c.serving, c.rejected, c.orphaned = s.build(delta.To, delta.Epoch), s.rejected, s.orphaned
 	return orphans
 }

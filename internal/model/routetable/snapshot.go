@@ -22,9 +22,9 @@ type Snapshot struct {
 // FallbackRoute is an earlier route that is served in place of a rejected or missing one.
 type FallbackRoute struct {
 	Route Route `json:"route"`
-	// LastListed is the last table version that included the service. It is zero if the service is
-	// still listed, but with an invalid route.
-	LastListed view.Version `json:"orphaned,omitzero"`
+	// OrphanedAfter is set only if the service is missing from the received table. It is the last table
+	// version that included the service.
+	OrphanedAfter view.Version `json:"orphaned,omitzero"`
 }
 
 // Snapshot returns the cache's state for use with Restore.
@@ -43,7 +43,7 @@ func (c *Cache) Snapshot() Snapshot {
 	}
 	for service, v := range c.orphaned {
 		if r, ok := c.serving.Route(service); ok {
-			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r, LastListed: v})
+			s.Fallbacks = append(s.Fallbacks, FallbackRoute{Route: r, OrphanedAfter: v})
 		}
 	}
 	slices.SortFunc(s.Fallbacks, func(a, b FallbackRoute) int { return compareByService(a.Route, b.Route) })
@@ -85,5 +85,5 @@ func (s *servingBuilder) restoreFallback(fallback FallbackRoute, receivedTable *
 	if s.orphaned == nil {
 		s.orphaned = map[string]view.Version{}
 	}
-	s.orphaned[service] = fallback.LastListed
+	s.orphaned[service] = fallback.OrphanedAfter
 }

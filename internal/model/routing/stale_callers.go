@@ -17,8 +17,8 @@ import (
 // before it is stopped anyway. It does not apply to gateways, which are always waited for.
 const AckGracePeriod = 15 * time.Second
 
-// MaxGraceExtension limits the extra time, beyond AckGracePeriod, that stopping instances waits for
-// disconnected callers. It is a total for one operation, such as a deploy.
+// MaxGraceExtension limits how long past AckGracePeriod the controller waits for disconnected callers
+// before it stops instances. It is a total for one operation, such as a deploy.
 const MaxGraceExtension = 240 * time.Second
 
 // MaxCallerNames limits the length of StaleCallers.Names.
@@ -35,7 +35,7 @@ type StaleCallers struct {
 	Names   []string
 	// Scanned is the number of subscribers examined, a measure of the query's cost.
 	Scanned int
-	// RemainingWait is how much longer the controller may wait. It is zero if Reason is temporary.
+	// RemainingWait is the time left for the callers to catch up, or zero (unknown) if Reason is set.
 	RemainingWait time.Duration
 	// GraceExtended is true if the wait has outlasted AckGracePeriod because callers are reconnecting.
 	GraceExtended bool

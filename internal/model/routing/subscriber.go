@@ -153,14 +153,14 @@ type GatewayState struct {
 // SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.
 type SyncState int32
 
-// The values match the API's SyncState enum.
+// How up to date a gateway's or caller's routing data is. The values match the API's SyncState enum.
 const (
 	SyncCurrent SyncState = iota + 1
 	SyncBehind
 	SyncDisconnected
-	SyncRejected // it rejected the published version
-	SyncDenied   // the service's policy denies it access
-	SyncDrifted  // its routes differ from those published under the same version
+	SyncRejected // the client rejected the published version
+	SyncDenied   // the service's policy denies the client access
+	SyncDrifted  // the gateway's routes differ from those published under the same version
 )
 
 // State returns whether the subscriber has the latest view and, if not, why.
@@ -200,15 +200,15 @@ type Router struct {
 	State         SyncState
 	// StatusText describes State for display.
 	StatusText string
-	// MayRoute lists revisions that should get no traffic, but that the router may still use.
-	MayRoute []string
+	// StaleRevisions lists revisions that should get no traffic, but that the router may still use.
+	StaleRevisions []string
 	// RoutesUnknown is set if its route table is unknown, so that it may route to any revision.
 	RoutesUnknown bool
 	// Outage counts the calls that the router made while it was last disconnected. It may be nil.
 	Outage *OutageReport
-	// StaleUntil is display text for when rollouts will stop waiting for this router to catch up. It is
-	// empty if they are not waiting.
-	StaleUntil string
+	// WaitCondition describes what rollouts are waiting for from this router, such as "it reconnects, or
+	// 10s have passed". It is empty if they are not waiting.
+	WaitCondition string
 }
 
 // Status is a snapshot of the gateways and callers that may route one service's requests.

@@ -79,7 +79,7 @@ func TestDeferred_DueWithinWindow(t *testing.T) {
 				delete(since, name)
 			}
 			if r.OldestAge(now) > MaxBatchWindow {
-				t.Fatalf("Oldest = %s, want at most MaxBatchWindow", r.OldestAge(now))
+				t.Fatalf("OldestAge = %s, want at most MaxBatchWindow", r.OldestAge(now))
 			}
 		}
 	})

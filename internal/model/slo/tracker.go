@@ -41,7 +41,7 @@ type publication struct {
 	finalized       bool                 // already added to Tracker.windowTotals
 }
 
-// ackCounts counts acknowledgements per latency objective. total includes late and overdue ones.
+// ackCounts counts acknowledgements per objective. total is those received plus those overdue.
 type ackCounts struct{ total, inTime [len(objectives)]int }
 
 // RecordPublication starts tracking the acknowledgements of a newly published view version.

@@ -37,9 +37,9 @@ type Change struct {
 func (c *Change) Full() bool { return c.Base.IsZero() }
 
 // NewChange returns the update that turns oldView into newView. It is a full update if oldView is nil
-// or from another store incarnation. skippedRemovals supplies the reasons for endpoints removed
-// between the two versions, oldest first.
-func NewChange(oldView, newView *view.Service, skippedRemovals ...view.Removal) Change {
+// or from another store incarnation. removalHistory lists, oldest first, the endpoint removals in the
+// versions between the two views. It supplies the reason for each removal.
+func NewChange(oldView, newView *view.Service, removalHistory ...view.Removal) Change {
 	c := Change{
 		Service: newView.Name, To: newView.Version, Epoch: newView.Epoch, Deleted: newView.Deleted, Empty: newView.Empty,
 		Shed: newView.Shed, Attributes: &newView.Attributes, Zones: newView.Zones, Digest: DigestOf(newView),
@@ -62,7 +62,7 @@ func NewChange(oldView, newView *view.Service, skippedRemovals ...view.Removal) 
 			c.Removed = append(c.Removed, view.Removal{ID: before.ID})
 		}
 	}
-	for _, r := range slices.Concat(skippedRemovals, newView.Removed) {
+	for _, r := range slices.Concat(removalHistory, newView.Removed) {
 		if i, ok := slices.BinarySearchFunc(c.Removed, r, compareRemovals); ok {
 			c.Removed[i] = r
 		}

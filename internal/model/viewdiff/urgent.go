@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeKind is a set of flags that describe a change to a view. No flags is treated like Adds.
+// ChangeKind is a set of flags that classify a change to a view. Zero means a non-urgent change.
 type ChangeKind uint8
 
 const (

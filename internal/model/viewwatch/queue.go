@@ -129,7 +129,7 @@ func (q *Queue) AwaitInitial() {
 	}
 }
 
-// Close removes the consumer. It does not wait for a call in progress.
+// Close unsubscribes the queue from view updates. It does not wait for a running callback to return.
 func (q *Queue) Close() {
 	w := q.watch
 	w.mu.Lock()

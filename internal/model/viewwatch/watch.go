@@ -29,7 +29,7 @@ type Watch struct {
 	Log                *slog.Logger // optional
 
 	mu        sync.Mutex
-	epoch     view.Epoch // zero before Begin and after End
+	epoch     view.Epoch // zero before BeginTerm and after EndTerm
 	sequence  uint64
 	latest    map[string]update
 	consumers []*Consumer
@@ -130,8 +130,8 @@ func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, onDeliv
 	w.notifyDeliveredLocked(v.Name)
 }
 
-// notifyDeliveredLocked runs the onDelivered callback of the service's newest view that every
-// consumer has reached.
+// notifyDeliveredLocked finds which view of the service the slowest consumer processed last. It runs
+// that view's onDelivered callback, if any.
 func (w *Watch) notifyDeliveredLocked(service string) {
 	oldest := w.latest[service]
 	for _, q := range w.queues {
@@ -160,7 +160,7 @@ func (w *Watch) forgetLocked(service string) {
 	}
 }
 
-// EndTerm drops all views and accepts none until the next Begin. It means that this process has lost
+// EndTerm drops all views and accepts none until BeginTerm. It means that this process has lost
 // leadership, not that the services are gone.
 func (w *Watch) EndTerm() {
 	w.mu.Lock()

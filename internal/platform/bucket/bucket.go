@@ -36,7 +36,7 @@ type Bucket interface {
 }
 
 const (
-	retentionMarker     = ".until-"
+	retentionMarker     = ".until-" // separates a blob's name from its retention date
 	retentionDateLayout = "2006-01-02"
 )
 

@@ -55,6 +55,9 @@ func (d *Dir) Reload() error {
 	case errors.Is(err, ErrInvalid):
 		d.err = fmt.Errorf("cannot use the identity in %s: %w: reissue it with "+
 			"`fairlead identity caller NAME --out DIR --force --reissue`", d.dir, err)
+	case errors.Is(err, ErrNotFound):
+		d.err = fmt.Errorf("cannot use the identity in %s: %w; expected a directory written by "+
+			"`fairlead identity` (hosts, gateways and probers manage their own identities)", d.dir, err)
 	case err != nil:
 		d.err = fmt.Errorf("cannot use the identity in %s: %w", d.dir, err)
 	default:
@@ -70,7 +73,7 @@ func fileUnchanged(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }
 
-// Current reloads the files if necessary and returns the latest valid credential.
+// Current reloads the files if necessary and returns the last credential that loaded successfully.
 func (d *Dir) Current() (*Credential, error) {
 	err := d.Reload()
 	d.mu.Lock()

@@ -21,7 +21,7 @@ const (
 
 // Store holds a renewable credential.
 type Store interface {
-	// Current returns the latest valid credential, even if it has expired.
+	// Current returns the last credential that loaded successfully. It may have expired.
 	Current() (*Credential, error)
 	// Install validates and persists a new certificate for the store's key.
 	Install(certPEM, bundlePEM []byte) error

@@ -111,8 +111,7 @@ func newCertPool(certs []*x509.Certificate) *x509.CertPool {
 
 type spiffeSubject struct{ role, name string }
 
-// subjectOf returns the role and name in c's SPIFFE ID. Both are empty unless that ID is c's only
-// URI.
+// subjectOf returns the role and name in c's SPIFFE ID, or zero unless that ID is c's only URI.
 func subjectOf(c *x509.Certificate) (s spiffeSubject) {
 	if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" && c.URIs[0].Host != "" {
 		s.role, s.name, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Path, "/"), "/")

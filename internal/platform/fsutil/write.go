@@ -38,6 +38,7 @@ func RewriteFile(path string, data []byte) error {
 	return writeAndRename(tmp, path, contentWriter(data))
 }
 
+// contentWriter returns a callback that writes data to a file.
 func contentWriter(data []byte) func(*os.File) error {
 	return func(f *os.File) error {
 		_, err := f.Write(data)

@@ -26,7 +26,7 @@ const (
 var keystoreFileNames = credential.FileNames{Key: fileKey, Cert: fileIdentity}
 
 // ErrNotJoined reports that the keystore has no certificate yet.
-var ErrNotJoined = errors.New("this role has not joined the cluster yet")
+var ErrNotJoined = errors.New("waiting to join the cluster")
 
 // KeystoreOption configures [OpenKeystore].
 type KeystoreOption func(*Keystore)

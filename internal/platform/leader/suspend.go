@@ -39,7 +39,7 @@ func (e *Elector) drillDone() chan struct{} {
 	return e.resumed
 }
 
-// endDrill closes done, a channel from drillDone, unless that drill has already ended.
+// endDrill lets the suspended leader resume, unless the drill identified by done has already ended.
 func (e *Elector) endDrill(done chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -21,7 +21,7 @@ const commitRetryDelay = 100 * time.Millisecond
 
 // Term is one uninterrupted period of leadership. It is safe for concurrent use.
 type Term struct {
-	// FirstCommit is the sequence number of the commit that began the term, in epoch FirstEpoch.
+	// FirstCommit and FirstEpoch are the commit sequence number and epoch with which the term began.
 	FirstCommit, FirstEpoch uint64
 
 	cfg         Config

@@ -23,7 +23,7 @@ func TestThrottle_LogsAtGrowingIntervals(t *testing.T) {
 		t.Errorf("Downtime = %s, want 1h", downtime)
 	}
 	if downtime, again := o.RecordSuccess(now), o.RecordSuccess(now); downtime != time.Hour || again != 0 {
-		t.Errorf("Recovered = %s, then %s; want 1h, then 0", downtime, again)
+		t.Errorf("RecordSuccess = %s, then %s; want 1h, then 0", downtime, again)
 	}
 	if !o.RecordFailure(now) {
 		t.Error("the next outage was not logged")
@@ -38,7 +38,7 @@ func TestThrottle_SuppressesDuringGracePeriod(t *testing.T) {
 			t.Error("logged during the grace period")
 		}
 		if downtime := o.RecordSuccess(start.Add(ReconnectGrace)); downtime != ReconnectGrace {
-			t.Errorf("Recovered = %s, want ReconnectGrace", downtime)
+			t.Errorf("RecordSuccess = %s, want ReconnectGrace", downtime)
 		}
 	}
 	var logged []int // seconds

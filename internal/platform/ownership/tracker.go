@@ -32,8 +32,8 @@ func NewTracker(st store.Store, commit func(context.Context, []store.Write) erro
 	}
 }
 
-// Track registers the instance record stored at key. The name owner.Service is not released until
-// that record is deleted.
+// Track notes that key holds an instance record of owner.Service. The service's name stays reserved
+// for owner.Source while that record exists.
 func (t *Tracker) Track(owner Record, key store.Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,7 +69,7 @@ func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error
 	}
 }
 
-// Commit stores writes, and frees each service name whose last instance record they delete.
+// Commit applies writes to the store, and frees the names of services left with no instances.
 func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	all := slices.Clip(writes)
 	for owner := range t.unclaimEmptiedServices(writes) {
@@ -101,8 +101,8 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	return nil
 }
 
-// unclaimEmptiedServices returns the services whose last instance records the writes delete, and
-// removes those services from t.claimed. It does not change the store.
+// unclaimEmptiedServices returns the services that would have no instance records after writes. It
+// drops their name reservations from the in-memory cache, but not from the store.
 func (t *Tracker) unclaimEmptiedServices(writes []store.Write) map[Record]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -20,7 +20,7 @@ type logLimiter struct {
 	warnings map[string]*warningState // keyed by remote host and error
 }
 
-// warningState counts the handshake warnings suppressed for one host and error since evictionsLoggedAt.
+// warningState counts the handshake warnings suppressed for one host and error since loggedAt.
 type warningState struct {
 	loggedAt   time.Time
 	suppressed int

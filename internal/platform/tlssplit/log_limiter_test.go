@@ -12,7 +12,7 @@ func TestLogLimiter_OncePerSourcePerMinute(t *testing.T) {
 	now := time.Now()
 	one := hostWithoutPort(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 1000})
 	if again := hostWithoutPort(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 2000}); one != again || one != "10.0.0.1" {
-		t.Errorf("hostOf = %s and %s, want 10.0.0.1", one, again)
+		t.Errorf("hostWithoutPort = %s and %s, want 10.0.0.1", one, again)
 	}
 	if _, ok := l.allow(one, now); !ok {
 		t.Error("the first failure was suppressed")

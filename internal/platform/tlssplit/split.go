@@ -217,7 +217,11 @@ func (s *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 			level = slog.LevelWarn
 		}
 	}
-	s.Log.Log(s.ctx, level, "TLS handshake failed", "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
+	msg := "TLS handshake failed"
+	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "remote error" {
+		msg = "client aborted the TLS handshake; expected while it joins the cluster, otherwise check that it trusts the cluster CA"
+	}
+	s.Log.Log(s.ctx, level, msg, "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
 	_ = raw.Close()
 }
 

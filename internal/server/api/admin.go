@@ -172,7 +172,7 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *connect.Request[fairleadv
 	if err := a.leader.DrainHost(ctx, name, true); err != nil {
 		return nil, err
 	}
-	w, err := a.state.World(ctx)
+	w, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +194,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	if err != nil {
 		return nil, err
 	}
-	w, err := a.state.World(ctx)
+	w, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -220,7 +220,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 
 // placementWarnings warns of revisions in use whose instances are spread over too few hosts or zones.
 // catalogs, keyed by service name, records which revisions are in use.
-func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, cluster *service.World) (out []*fairleadv1.Condition) {
+func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, cluster *service.ClusterState) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {
 			out = append(out, conditionsProto(r.SpreadWarnings(cluster))...)
@@ -229,7 +229,7 @@ func placementWarnings(revisions []service.Revision, catalogs map[string]service
 	return out
 }
 
-func hostProto(h fleet.Host, cluster *service.World) *fairleadv1.HostStatus {
+func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStatus {
 	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),

@@ -53,7 +53,7 @@ type Leader interface {
 	// restart when the leader changes.
 	RetryAt(saga string) time.Time
 	// AssessHosts fills in the host health and load that the controller uses for placement.
-	AssessHosts(*service.World)
+	AssessHosts(*service.ClusterState)
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
 	// RetireGateway removes a gateway and commits writes in the same transaction.

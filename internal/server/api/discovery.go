@@ -61,7 +61,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 	return connect.NewResponse(out), nil
 }
 
-func instanceHealthProto(s engine.InstanceStatus, cluster *service.World) *fairleadv1.InstanceHealth {
+func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {
 	return &fairleadv1.InstanceHealth{
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
@@ -76,9 +76,9 @@ func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
 	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
 		return nil
 	}
-	c := &fairleadv1.Confidence{FreshClasses: s.Confidence.Fresh.SignalNames(), Declared: int32(len(s.EnabledSignals.SignalNames()))}
-	if s.Confidence.Age >= 0 {
-		c.Age = durationpb.New(time.Duration(s.Confidence.Age) * time.Second)
+	c := &fairleadv1.Confidence{FreshClasses: s.Freshness.Fresh.SignalNames(), Declared: int32(len(s.EnabledSignals.SignalNames()))}
+	if s.Freshness.Age >= 0 {
+		c.Age = durationpb.New(time.Duration(s.Freshness.Age) * time.Second)
 	}
 	return c
 }
@@ -97,7 +97,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list instances, or `fairlead health history "+name+" --instance "+id+"` for a removed one",
 			"service %s has no instance %q", name, id)
 	}
-	w, err := a.state.World(ctx)
+	w, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}

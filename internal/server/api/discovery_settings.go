@@ -53,7 +53,7 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
 	c := eligibility.DefaultContract()
 	if m.GetProfile() != nil {
-		c.Profile = eligibility.Profile{} // replace the default instead of merging with it
+		c.Profile = eligibility.SignalSet{} // replace the default instead of merging with it
 	}
 	err := protoToStruct(m, &c)
 	return c, err

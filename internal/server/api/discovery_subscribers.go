@@ -122,7 +122,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 func routerProto(r routing.Router) *fairleadv1.Router {
 	out := &fairleadv1.Router{
 		Role: r.Role, Name: r.Name, Via: r.Via, Serving: r.Serving.String(), Persisted: r.Persisted.String(), View: r.View.String(), Connected: r.Connected,
-		State: fairleadv1.SyncState(r.State), Summary: r.StatusText, MayRoute: r.MayRoute, Until: r.StaleUntil,
+		State: fairleadv1.SyncState(r.State), Summary: r.StatusText, MayRoute: r.StaleRevisions, Until: r.WaitCondition,
 	}
 	if r.Connected || r.SinceLastSeen > 0 && r.SinceLastSeen < math.MaxInt64 {
 		out.LastSeenAge = durationpb.New(r.SinceLastSeen)

@@ -123,10 +123,10 @@ func TestListInstances_ReturnsConfidence(t *testing.T) {
 		var all []engine.InstanceStatus
 		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Exited} {
 			s := newInstanceStatus(fmt.Sprint("i", i), view.Eligible, rule, 0)
-			s.EnabledSignals = eligibility.Profile{Probe: true, Self: true, Outcomes: true}
-			s.Confidence = eligibility.Confidence{Fresh: eligibility.Profile{Probe: true, Self: true}, Age: 4}
+			s.EnabledSignals = eligibility.SignalSet{Probe: true, Self: true, Outcomes: true}
+			s.Freshness = eligibility.Freshness{Fresh: eligibility.SignalSet{Probe: true, Self: true}, Age: 4}
 			if rule == eligibility.Starting {
-				s.Confidence = eligibility.Confidence{Age: -1}
+				s.Freshness = eligibility.Freshness{Age: -1}
 			}
 			all = append(all, s)
 		}

@@ -131,7 +131,7 @@ func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func([]servic
 	return emit(w.lines)
 }
 
-func (w *fixture) AssessHosts(*service.World)                {}
+func (w *fixture) AssessHosts(*service.ClusterState)         {}
 func (w *fixture) Leading() bool                             { return true }
 func (w *fixture) Epoch() view.Epoch                         { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
 func (w *fixture) RetryAt(string) time.Time                  { return w.retryAt }

@@ -22,7 +22,7 @@ type healthReader struct {
 }
 
 // deployedHealth returns the health of a service that Fairlead runs on its hosts.
-func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.World) service.Health {
+func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.ClusterState) service.Health {
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
@@ -49,7 +49,7 @@ func (hr *healthReader) registeredHealth(name string) service.Health {
 }
 
 // snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
-func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.World) service.Health {
+func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.ClusterState) service.Health {
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
 	}
@@ -73,7 +73,7 @@ func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 // healthAlerts returns an alert if any of the service's instances are on unreachable hosts.
 func healthAlerts(h service.Health) (out alert.List) {
 	if h.Unreachable > 0 {
-		out.Add("InstancesUnsupervised", "Host unreachable: {unreachable} of {total} instances are unsupervised. Run `fairlead hosts`.",
+		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, but might not restart if they exit. Run `fairlead hosts`.",
 			h.Unreachable, h.Desired())
 	}
 	return out
@@ -104,8 +104,7 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	return err
 }
 
-// sortedInstances returns a service's instances by revision and slot, or false if there is no data
-// yet.
+// sortedInstances returns a service's instances by revision and slot, or false if not yet known.
 func (hr *healthReader) sortedInstances(serviceName string) ([]engine.InstanceStatus, bool) {
 	all, observing := hr.discovery.InstanceStatuses(serviceName)
 	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {

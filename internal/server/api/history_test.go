@@ -50,9 +50,9 @@ func TestHistory_MergesStoreAndArchive(t *testing.T) {
 		at := time.Now().Add(-time.Hour)
 		for i := range 10 {
 			r := history.Record{
-				Service: "hello", Instance: fmt.Sprint("i", i), At: at.Add(time.Duration(i) * time.Second), Tick: int64(i), To: eligibility.Eligible, Registration: registry.Instance{Handle: uint32(i + 1)},
+				Service: "hello", Instance: fmt.Sprint("i", i), At: at.Add(time.Duration(i) * time.Second), Tick: int64(i), To: eligibility.Eligible, Registration: registry.Instance{NumericID: uint32(i + 1)},
 			}
-			name := fmt.Sprintf("hello.%012d.%d", r.Tick, r.Registration.Handle)
+			name := fmt.Sprintf("hello.%012d.%d", r.Tick, r.Registration.NumericID)
 			w.put(history.KindTransition, name, r)
 			if i < 7 {
 				d, err := w.st.Get(w.ctx, store.Key{Kind: history.KindTransition, Name: name})

@@ -69,6 +69,7 @@ func (i identityConnect) Renew(ctx context.Context, req *connect.Request[fairlea
 	return respond(i.api.Renew(ctx, req.Msg))
 }
 
+// IssueService signs a service's certificate for a host that runs the service.
 func (i identityConnect) IssueService(ctx context.Context, req *connect.Request[fairleadv1.IssueServiceRequest]) (*connect.Response[fairleadv1.IssueServiceResponse], error) {
 	return respond(i.api.IssueService(ctx, req.Msg))
 }
@@ -89,6 +90,7 @@ func (i identityGRPC) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*f
 	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
+// IssueService signs a service's certificate for a host that runs the service.
 func (i identityGRPC) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
 	resp, err := i.api.IssueService(ctx, m)
 	return resp, errcode.ToGRPC(WithErrorCode(err))

@@ -70,7 +70,7 @@ func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairle
 	if err != nil {
 		return nil, err
 	}
-	w, err := a.state.World(ctx)
+	w, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 		return err
 	}
 	// This check comes last because only hosts know which removed instances have retained logs.
-	w, err := a.state.World(ctx)
+	w, err := a.state.ClusterState(ctx)
 	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i fleet.Instance) bool { return i.ID == q.Instance }) {
 		return err
 	}

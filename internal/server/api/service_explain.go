@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // ExplainService reports a service's problems and their causes, by comparing its stored and observed
@@ -32,7 +33,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
-		Findings: slices.Concat(healthAlerts(health), a.healthFindings(name), a.leader.Alerts()),
+		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	for _, section := range r.Sections {
@@ -43,11 +44,11 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 
 // healthFindings returns alerts for a service's failing instances, and for evidence that does not
 // match its health contract.
-func (a *serviceAPI) healthFindings(name string) (lines alert.List) {
+func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (lines alert.List) {
 	for _, m := range a.discovery.SignalMismatches(name) {
 		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Signal, m.Text)
 	}
-	return append(lines, a.outlierFindings(name)...)
+	return append(lines, a.outlierFindings(name, processes)...)
 }
 
 // deniedClientAlerts reports clients that a service's policy denies but that still cache its view.
@@ -72,9 +73,12 @@ func (a *serviceAPI) deniedClientAlerts(ctx context.Context, name string) (out a
 const maxOutlierFindings = 10
 
 // outlierFindings returns alerts for instances with failing requests, whether ejected or not.
-func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
+func (a *serviceAPI) outlierFindings(service string, processes []fleet.Instance) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {
+		if slices.ContainsFunc(processes, func(p fleet.Instance) bool { return p.ID == x.ID && p.State == fleet.InstanceExited }) {
+			continue // its verdict may predate the exit
+		}
 		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked {
 			lines.Add("InstanceFailing", "Instance {instance}: {cause}. Verdict: {verdict} (rule {rule}).", x.ID, x.Explanation.Reason, x.Verdict, x.Rule)
 		}

@@ -46,7 +46,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficProto),
 	}
-	cluster, err := a.state.World(ctx)
+	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Revisions = convertAll(revisions, revisionProto)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
-	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), missingCreditsProto)
+	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
 	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
@@ -82,8 +82,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(out), nil
 }
 
-// missingCreditsProto converts a count of credits reserved for a gateway that hosts cannot reach.
-func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
+// strandedCreditsProto converts the count of credits stranded at a gateway that hosts cannot reach.
+func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
@@ -145,7 +145,7 @@ func deploymentState(s saga.State) string {
 // routesStatus reports which gateways have acknowledged a service's routes. storeVersion is the
 // version of the routes record, or 0 if there is none. Unreachable gateways never count as
 // acknowledged.
-func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, storeVersion uint64, cluster *service.World) *fairleadv1.RoutesStatus {
+func (a *serviceAPI) routesStatus(serviceName string, routes service.Routes, storeVersion uint64, cluster *service.ClusterState) *fairleadv1.RoutesStatus {
 	out := &fairleadv1.RoutesStatus{Gateways: int32(len(cluster.Gateways))}
 	for _, g := range cluster.Gateways {
 		if !g.Reachable() {
@@ -189,7 +189,7 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 }
 
 // instanceStatuses returns a service's instances on all hosts, sorted by revision and slot.
-func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.World) []*fairleadv1.InstanceStatus {
+func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision, cluster *service.ClusterState) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
 	verdicts := a.verdictsByInstanceID(name)
 	for _, i := range cluster.ByService[name] {
@@ -203,7 +203,7 @@ func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision,
 	return out
 }
 
-func instanceProto(i fleet.Instance, verdict string, cluster *service.World) *fairleadv1.InstanceStatus {
+func instanceProto(i fleet.Instance, verdict string, cluster *service.ClusterState) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
 		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,

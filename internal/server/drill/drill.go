@@ -218,7 +218,7 @@ func (d *Drill) Result() (v Result) {
 	if len(missing) > 0 {
 		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(missing), len(d.Participants), joinTruncated(missing))
 	}
-	v.addRouterResults(d, missing)
+	v.addRoutingFindings(d, missing)
 	v.Notes = append(v.Notes, d.Warnings...)
 	if len(late) > 0 {
 		v.Notes.Add("SlowReconnect", "These clients took longer than {limit} to reconnect: {clients}.", limit, joinTruncated(late))
@@ -251,9 +251,9 @@ func (d *Drill) Result() (v Result) {
 	return v
 }
 
-// addRouterResults adds a violation to v if gateways or clients lost routing state during the drill.
-// It ignores the "ROLE/NAME" entries in neverReconnected, which are reported separately.
-func (v *Result) addRouterResults(d *Drill, neverReconnected []string) {
+// addRoutingFindings adds the violations and statistics from d's routing checks to v. It adds no
+// violation for the "ROLE/NAME" entries in neverReconnected, which are reported separately.
+func (v *Result) addRoutingFindings(d *Drill, neverReconnected []string) {
 	v.RoutersChecked = len(d.Routers)
 	var regressed []string
 	for _, r := range d.Routers {

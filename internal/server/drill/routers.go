@@ -108,8 +108,7 @@ func relayUnreachableAlert(relay string) alert.Alert {
 	return alert.New("RelayUnreachable", "{relay} did not report its clients.", relay)
 }
 
-// gatewayWarnings returns a warning if r is a gateway that may misroute during a control-plane
-// outage.
+// gatewayWarnings warns if r is a gateway that may misroute during a control-plane outage.
 func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 	switch {
 	case r.Role != roleGateway:
@@ -117,9 +116,9 @@ func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 		out.Add("GatewayUnreachable", "Gateway {gateway} is unreachable and may have outdated routes.", r.Name)
 	case r.Serving.IsZero():
 		out.Add("NoRouteTable", "Gateway {gateway} has no route table, so its requests will fail.", r.Name)
-	case len(r.MayRoute) > 0:
+	case len(r.StaleRevisions) > 0:
 		out.Add("GatewayOutdated", "Gateway {gateway} may still route {service} to {revisions} (route version {table}, on disk {saved_table}).",
-			r.Name, service, r.MayRoute, r.Serving, cmp.Or(r.Persisted.String(), "none"))
+			r.Name, service, r.StaleRevisions, r.Serving, cmp.Or(r.Persisted.String(), "none"))
 	}
 	return out
 }

@@ -36,11 +36,11 @@ func checkedDrill(before, after routing.Status) *Drill {
 
 func TestWarnings_NameRoutersAtRisk(t *testing.T) {
 	behind := gateway("late", version(1, 3))
-	behind.MayRoute, behind.StaleUntil = []string{"payments-00001"}, "it acknowledges"
+	behind.StaleRevisions, behind.WaitCondition = []string{"payments-00001"}, "it acknowledges"
 	unreachable := gateway("gone", version(1, 4))
 	unreachable.Connected = false
 	disk := gateway("disk", version(1, 4))
-	disk.Persisted, disk.MayRoute = version(1, 3), []string{"payments-00001"}
+	disk.Persisted, disk.StaleRevisions = version(1, 3), []string{"payments-00001"}
 	s := routingStatus(version(1, 5), gateway("g", version(1, 4)), gateway("new", view.Version{}), behind, unreachable, disk, caller("web", version(1, 5)), caller("job", view.Version{}))
 	s.UnreachableRelays = []string{"relay/r1"}
 	want := []string{

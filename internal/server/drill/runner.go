@@ -166,7 +166,7 @@ func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
 	return nil
 }
 
-// monitor monitors a drill until it finishes or the Runner is closed.
+// monitor polls a drill until it finishes or the Runner is closed.
 func (d *Runner) monitor(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()

@@ -38,7 +38,9 @@ type Service struct {
 	Now           func() time.Time
 	Log           *slog.Logger
 
-	peerRevocations sync.Map // maps *[]string of revoked "ROLE/NAME" to the identity.Peer that enforces them
+	// peerRevocations has one entry per connected gateway or relay. The key (*[]string) points to the
+	// revocation list that it reported, and is unique per connection. The value is its identity.Peer.
+	peerRevocations sync.Map
 }
 
 func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }

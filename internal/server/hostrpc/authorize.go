@@ -129,8 +129,8 @@ func (a *hostEntry) slotIsFull(inst fleet.Instance) bool {
 type logFilter struct {
 	server         *Server
 	host           string
-	lastPlacement  fleet.Placement // what the last checked token allows the host to run
-	lastInstanceID string          // the instance whose token was checked last
+	lastPlacement  fleet.Placement // the service and revision that lastInstanceID is verified to run
+	lastInstanceID string          // instance of the previous log line; avoids verifying every line
 }
 
 // apply removes from m the lines and errors that the host may not report for the service.

@@ -70,8 +70,8 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 	}
 	cmd.Id = rand.Text()
 	result := make(chan *pb.CommandResult, 1)
-	c.pending.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), result})
-	defer c.pending.Delete(cmd.GetId())
+	c.pendingCommands.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), result})
+	defer c.pendingCommands.Delete(cmd.GetId())
 	if err := c.enqueue(ctx, &pb.AttachResponse{Message: &pb.AttachResponse_Command{Command: cmd}}); err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ type hostEntry struct {
 	capacity    *pb.HostCapacity
 	fullReports uint64                      // number of full instance reports received
 	instances   map[string]reportedInstance // keyed by instance ID
-	exited      map[string]time.Time        // when each exited instance was dropped, keyed by ID
+	exited      map[string]time.Time        // when the host stopped reporting each exited instance, by instance ID
 	rejected    []fleet.Instance            // reported instances that failed authorization
 	// snapshot is the cache for [CachedLister]. Set it to nil when the instances or exited map changes.
 	snapshot *instanceSnapshot
@@ -229,7 +229,8 @@ func (a *hostEntry) state(now time.Time) fleet.HostState {
 	return st
 }
 
-// Changed returns a channel that is closed when a host's state next changes. Timers do not count.
+// Changed returns a channel that is closed when a host's state next changes. Values that merely grow
+// with time, such as uptime, do not trigger it.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // CachedLister is a cheaper way to poll a Server's hosts: it caches each host's list of instances.

@@ -35,10 +35,12 @@ type conn struct {
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip             string            // IP address of the host's instances
-	verifiedTokens map[string][]byte // payloads by token; used only by the receiving goroutine
+	ip string // IP address of the host's instances
+	// verifiedTokens caches signature checks. It maps each valid slot-assignment token from this host
+	// to the assignment data that it signs. Only the receiving goroutine uses it.
+	verifiedTokens map[string][]byte
 
-	pending sync.Map // pendingCommand by command ID
+	pendingCommands sync.Map // pendingCommand by command ID
 }
 
 // close signals the sender to close the stream. Only the first call has an effect.
@@ -161,7 +163,7 @@ func (s *Server) receiveLoop(st attachStream, c *conn) error {
 		case m.GetReport() != nil:
 			s.applyReport(c, m.GetReport())
 		case m.GetResult() != nil:
-			if p, ok := c.pending.LoadAndDelete(m.GetResult().GetId()); ok {
+			if p, ok := c.pendingCommands.LoadAndDelete(m.GetResult().GetId()); ok {
 				p.(pendingCommand).result <- m.GetResult()
 			}
 		}
@@ -227,7 +229,7 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	}
 	// During a Prepare command, the store does not yet show that the host needs the artifact.
 	if c := s.hostConn(host); c != nil {
-		for _, pending := range c.pending.Range {
+		for _, pending := range c.pendingCommands.Range {
 			if digest != "" && pending.(pendingCommand).artifact == digest {
 				return nil
 			}

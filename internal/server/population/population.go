@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	loadTimeout    = 2 * time.Second
-	recordInterval = 2 * time.Second
+	loadTimeout    = 2 * time.Second // for reading the subscriber counts from the store
+	recordInterval = 2 * time.Second // how often changed subscriber counts are saved
 )
 
 var subscriberCountKey = store.Key{Kind: service.KindSubscriberCount, Name: "subscribers"}
@@ -53,8 +53,7 @@ type Recorder struct {
 	Log                  *slog.Logger
 }
 
-// Run saves the subscriber counts on significant changes until ctx is done. lastSaved comes from
-// Load.
+// Run saves significant changes to the subscriber counts until ctx is done. lastSaved is from Load.
 func (r Recorder) Run(ctx context.Context, lastSaved SubscriberCounts) {
 	for retry.Sleep(ctx, recordInterval) {
 		now := SubscriberCounts{Subscribers: r.Subscribers(), ByService: r.SubscribersByService()}

@@ -22,7 +22,7 @@ func (s Stream) Updates() (out []*pb.ProbeResponse) {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.AssignmentVersion, Full: n.Full, Dropped: n.RemovedTargets}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
-				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
+				Instance: t.NumericID, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
 				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
 			})
 		}
@@ -46,7 +46,6 @@ func (s Stream) Receive(m *pb.ProbeBatch) bool {
 	return s.ProberStream.Submit(m.GetSequence(), samples)
 }
 
-// resultFromProto converts a probe result. The scheduler discards the value for an unknown one.
 func resultFromProto(r pb.ProbeResult) eligibility.ProbeResult {
 	switch r {
 	case pb.ProbeResult_PROBE_RESULT_GOOD:
@@ -58,5 +57,5 @@ func resultFromProto(r pb.ProbeResult) eligibility.ProbeResult {
 	case pb.ProbeResult_PROBE_RESULT_REFUSED:
 		return eligibility.Refused
 	}
-	return eligibility.Refused + 1
+	return eligibility.Refused + 1 // out of range, so the scheduler discards the result
 }

@@ -14,7 +14,7 @@ func TestDescribe_ReportsLeaderAndLeaseAge(t *testing.T) {
 		"this replica is a standby; the last leader, a/1 at h:1, has not renewed its lease for 4s": {Holder: "a/1", Address: "h:1", LeaseAge: 4 * time.Second},
 	} {
 		if got := DescribeLeader(l); got != want {
-			t.Errorf("Describe = %q, want %q", got, want)
+			t.Errorf("DescribeLeader = %q, want %q", got, want)
 		}
 	}
 }

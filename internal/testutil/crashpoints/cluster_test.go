@@ -137,7 +137,7 @@ func (w *cluster) start() {
 			<-done
 			return l.AdmitGateway(ctx, g)
 		},
-		Goodbye: func(ctx context.Context, name string) error { return l.DeregisterGateway(ctx, name) },
+		OnDeregister: func(ctx context.Context, name string) error { return l.DeregisterGateway(ctx, name) },
 	})
 	out := io.Writer(w.log)
 	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})

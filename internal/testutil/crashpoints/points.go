@@ -29,7 +29,7 @@ const (
 	Unknown Fault = "unknown outcome"
 	// Twice makes the call twice.
 	Twice Fault = "duplicated"
-	// Late delays the call by [LateDelay]. A store call blocks that long, while a host command times
+	// Late delays the call by [InjectedDelay]. A store call blocks that long, while a host command times
 	// out. Commands for the same slot stay in order.
 	Late Fault = "late"
 	// Reordered delays a host command and lets later commands for the same slot overtake it.
@@ -38,9 +38,9 @@ const (
 	Swapped Fault = "out of order"
 )
 
-// LateDelay is the duration of a Late fault. It exceeds the garbage collection grace period, the route
-// publication timeout and a host's lease.
-const LateDelay = 65 * time.Second
+// InjectedDelay is how long a delay fault postpones a call or report. It exceeds the garbage
+// collection grace period, the route publication timeout and a host's lease.
+const InjectedDelay = 65 * time.Second
 
 // Errors that a controller's store, host and gateway calls return when a fault is injected.
 var (
@@ -52,8 +52,8 @@ var (
 type Point struct {
 	// Process is 0 for the controller's first run, and increases with each restart.
 	Process    int
-	Call       string
-	Occurrence int
+	Call       string // name of the store, host or gateway call
+	Occurrence int    // 1 the first time that the process makes this call, and so on
 	// Faults lists the faults that apply to this call.
 	Faults []Fault
 }
@@ -144,7 +144,7 @@ func (p *PlanInjector) faultForCall(process int, callName string, supportedFault
 		return "", 0
 	}
 	p.injected = append(p.injected, at.Name()+" "+string(f))
-	return f, LateDelay
+	return f, InjectedDelay
 }
 
 // nextProcess resets the call counts for a restarted controller and returns its process number.

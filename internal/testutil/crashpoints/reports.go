@@ -16,8 +16,8 @@ import (
 // The faults that can be injected into what the controller receives: each commit from a store watch,
 // and each changed report from a host or gateway.
 var (
-	watchFaults  = []Fault{ErrorBefore, Twice, Late}
-	reportFaults = []Fault{ErrorBefore, Swapped, Late}
+	watchFaults  = []Fault{ErrorBefore, Twice, Late}   // the watch fails, repeats the commit or delays it
+	reportFaults = []Fault{ErrorBefore, Swapped, Late} // the report is lost, out of order or delayed
 )
 
 // resendDelay is the simulated time until a host or gateway repeats a report that was lost.
@@ -118,6 +118,7 @@ func (r *reportFilter[T]) filter(states []T) []T {
 	return states
 }
 
+// newHostReportFilter returns a filter that simulates lost, late and reordered host reports.
 func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
 	return &reportFilter[fleet.HostState]{
 		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
@@ -136,6 +137,7 @@ func newHostReportFilter(p *Process) *reportFilter[fleet.HostState] {
 	}
 }
 
+// newGatewayReportFilter returns a filter that simulates lost, late and reordered gateway reports.
 func newGatewayReportFilter(p *Process) *reportFilter[routing.GatewayState] {
 	return &reportFilter[routing.GatewayState]{
 		process: p, visible: map[string]*visibleReport[routing.GatewayState]{},

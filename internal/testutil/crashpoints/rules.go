@@ -18,14 +18,13 @@ import (
 type Rule struct {
 	// ID must be unique among all rules ever written to the file.
 	ID string `json:"id"`
-	// Call lists substrings that must all occur in the call's name. A store transaction has a name such
-	// as "apply; KIND NAME; -KIND NAME", where "-" marks a deletion. Events add their [EventName].
+	// Call lists substrings that must all occur in the call's name. A store transaction is named after
+	// the records that it writes, as in "apply; KIND NAME; -KIND NAME", where "-" marks a deletion.
 	Call  []string `json:"call"`
 	Fault Fault    `json:"fault"`
-	// Always injects the fault into every matching call. By default it fires once, even across
-	// restarts.
+	// Always makes the rule fire on every match. By default it fires once, even across restarts.
 	Always bool `json:"always,omitempty"`
-	// Delay is the duration of a Late fault.
+	// Delay is how long to postpone the call if Fault is [Late] or [Reordered].
 	Delay time.Duration `json:"delay,omitempty"`
 }
 
@@ -43,7 +42,8 @@ func NewRuleInjector(path string) *RuleInjector { return &RuleInjector{path: fil
 // NewProcess returns a Process that injects r's faults. kill must end the OS process, not return.
 func (r *RuleInjector) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
 
-// transactionName describes a store transaction in the form that [Rule.Call] is matched against.
+// transactionName describes a store transaction in the form that [Rule.Call] is matched against. A
+// record that holds a service event appears as "KIND NAME: " followed by its [EventName].
 func (r *RuleInjector) transactionName(tx store.Transaction) string {
 	if stableTransactionName(tx) == "" {
 		return ""
@@ -78,8 +78,8 @@ func (r *RuleInjector) faultForCall(_ int, callName string, _ []Fault) (Fault, t
 	return rule.Fault, rule.Delay
 }
 
-// useMatchingRule returns the first rule that matches call, and logs its use. It skips one-time rules that have
-// already been applied.
+// useMatchingRule returns the first rule that matches callName, and logs its use. It skips one-time
+// rules that have already been applied.
 func (r *RuleInjector) useMatchingRule(callName string) (Rule, bool, error) {
 	text, err := os.ReadFile(r.path)
 	if os.IsNotExist(err) || err == nil && len(text) == 0 {
@@ -116,7 +116,7 @@ func (r Rule) matches(callName string) bool {
 	return len(r.Call) > 0
 }
 
-// recordHit logs in the ".hit" file that rule was applied to call, and reports whether it had been
+// recordHit logs in the ".hit" file that rule was applied to a call, and reports whether it had been
 // applied before. A one-time rule that was already applied is not logged again.
 func (r *RuleInjector) recordHit(rule Rule, callName string) (alreadyApplied bool, err error) {
 	f, err := os.OpenFile(r.path+".hit", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)

@@ -23,16 +23,16 @@ var (
 	writeFaults   = []Fault{CrashBefore, CrashAfter, ErrorBefore, ErrorAfter, Unknown, Twice, Late}
 	readFaults    = []Fault{CrashBefore, CrashAfter, ErrorBefore}
 	commandFaults = []Fault{CrashBefore, CrashAfter, ErrorBefore, ErrorAfter, Twice, Late, Reordered}
-	offerFaults   = []Fault{CrashBefore, CrashAfter, Twice, Late}
+	publishFaults = []Fault{CrashBefore, CrashAfter, Twice, Late}
 )
 
-// callWithFault runs fn with the fault planned for transactionName, if any. A fault may make fn run twice,
+// callWithFault runs fn with the fault planned for callName, if any. A fault may make fn run twice,
 // or after its caller has timed out.
 func (p *Process) callWithFault(callName string, supportedFaults []Fault, fn func() error) error {
 	return p.commandWithFault(callName, supportedFaults, fn, func() {})
 }
 
-// commandWithFault runs fn with the fault planned for transactionName, if any. For a Reordered fault it
+// commandWithFault runs fn with the fault planned for callName, if any. For a Reordered fault it
 // first calls unblockNext, which lets later commands overtake this one.
 func (p *Process) commandWithFault(callName string, supportedFaults []Fault, fn func() error, unblockNext func()) error {
 	if p.Crashed() {
@@ -184,7 +184,7 @@ func (w *faultInjectingHosts) States() []fleet.HostState {
 }
 
 // runInSlotOrder waits for earlier commands to the same slot, and then runs fn with any fault planned
-// for transactionName. A delayed command takes effect even after ctx is done.
+// for callName. A delayed command takes effect even after ctx is done.
 func (w *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error) error {
 	errc := make(chan error, 1)
 	previous, done := w.process.enqueueCommand(slot)
@@ -217,6 +217,7 @@ func (w *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host strin
 	return w.runInSlotOrder(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return w.Hosts.Stop(ctx, e, host, s) })
 }
 
+// Release permits a host that is shutting down to exit, subject to injected faults.
 func (w *faultInjectingHosts) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
 	return w.runInSlotOrder(ctx, "release "+host, host, func(ctx context.Context) error { return w.Hosts.Release(ctx, e, host, r) })
 }
@@ -244,7 +245,7 @@ func (w *faultInjectingGateways) Offer(t *routetable.Table) {
 	if w.process.Crashed() {
 		return
 	}
-	f, delay := w.process.injector.faultForCall(w.process.number, "offer", offerFaults)
+	f, delay := w.process.injector.faultForCall(w.process.number, "offer", publishFaults)
 	switch f {
 	case CrashBefore:
 		w.process.Crash()

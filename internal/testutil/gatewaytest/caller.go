@@ -233,7 +233,7 @@ func (c *Caller) failUnrouted(r *router, req *request) {
 	}
 }
 
-// OnOffer lets every gateway send the request group's requests to inst.
+// OnOffer is called when inst becomes ready to serve a request group. It adds inst to every gateway.
 func (c *Caller) OnOffer(inst fleet.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -247,7 +247,7 @@ func (c *Caller) OnOffer(inst fleet.Instance, group string) {
 	}
 }
 
-// OnWithdraw stops every gateway from sending new requests to the instance.
+// OnWithdraw is called when an instance stops accepting new requests. It informs every gateway.
 func (c *Caller) OnWithdraw(instance string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()

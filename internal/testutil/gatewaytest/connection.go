@@ -20,8 +20,8 @@ type connection struct {
 	publisher *SimPublisher
 
 	admitted       bool // the publisher accepted the connection
-	starts         int  // the gateway's start count when it connected
-	partitions     int  // the gateway's partition count when it connected
+	starts         int  // times the gateway had been started when it connected
+	partitions     int  // network partitions the gateway had been through when it connected
 	retryAt        time.Time
 	applyAt        time.Time         // when the pending table is applied; zero if there is none
 	applied        *routetable.Table // last table applied; not resent unless published again
@@ -74,8 +74,8 @@ func (l *connection) admit(hello routing.GatewayState) (view.Epoch, error) {
 }
 
 // finishConnectLocked handles the controller's reply (epoch or err) to the gateway's hello message.
-// startCount and partitionCount are the gateway's counters from when it sent hello. If either has
-// changed, the reply is stale and is ignored.
+// It ignores the reply if the gateway has been restarted or partitioned since sending hello.
+// startCount and partitionCount are how many starts and network partitions it had had by then.
 func (l *connection) finishConnectLocked(epoch view.Epoch, err error, hello routing.GatewayState, startCount, partitionCount int, now time.Time) {
 	g := l.gateway
 	if g.down || g.partitioned || g.starts != startCount || g.partitions != partitionCount || l.publisher.ctx.Err() != nil {

@@ -10,7 +10,7 @@ import (
 
 // Publisher is the interface through which a controller sends route tables to gateways.
 type Publisher interface {
-	Offer(t *routetable.Table)
+	Offer(t *routetable.Table) // sends t to every gateway
 	States() []routing.GatewayState
 	Changed() <-chan struct{}
 }

@@ -114,8 +114,8 @@ func (g *Gateway) Restart() {
 	g.Start()
 }
 
-// Tamper simulates corruption: it edits a route on disk and in memory, but keeps checksums valid.
-func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
+// CorruptRoute simulates corruption: it edits a route on disk and in memory, but keeps checksums valid.
+func (g *Gateway) CorruptRoute(service string, edit func(routetable.Route) routetable.Route) {
 	g.sim.updateAndWake(func(time.Time) {
 		g.persisted = g.tamperedCopyLocked(g.persisted, service, edit)
 		if !g.down {
@@ -146,8 +146,8 @@ func (g *Gateway) FailPersist(err error) {
 	g.sim.updateAndWake(func(time.Time) { g.persistErr = err })
 }
 
-// Reject makes the gateway reject the service's routes. An empty reason undoes this.
-func (g *Gateway) Reject(service, reason string) {
+// RejectRoutes makes the gateway reject the service's routes. An empty reason undoes this.
+func (g *Gateway) RejectRoutes(service, reason string) {
 	g.sim.updateAndWake(func(time.Time) {
 		if reason == "" {
 			delete(g.rejections, service)
@@ -173,8 +173,8 @@ func (g *Gateway) SetConnectedHosts(hosts ...string) {
 	})
 }
 
-// Goodbye simulates a graceful shutdown: the gateway deregisters from every controller and stops.
-func (g *Gateway) Goodbye(ctx context.Context) error {
+// Deregister simulates a graceful shutdown: the gateway deregisters from every controller and stops.
+func (g *Gateway) Deregister(ctx context.Context) error {
 	g.sim.mu.Lock()
 	var publishers []*SimPublisher
 	for _, p := range g.sim.publishers {
@@ -185,8 +185,8 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 	g.sim.mu.Unlock()
 	var failed error
 	for _, p := range publishers {
-		if p.cfg.Goodbye != nil {
-			if err := p.cfg.Goodbye(ctx, g.name); err != nil {
+		if p.cfg.OnDeregister != nil {
+			if err := p.cfg.OnDeregister(ctx, g.name); err != nil {
 				failed = errors.Join(failed, fmt.Errorf("cannot deregister gateway: %w", err))
 				continue
 			}

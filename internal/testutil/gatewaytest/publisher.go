@@ -19,8 +19,8 @@ type PublisherConfig struct {
 	// Admit is called when a gateway connects, before any table is sent. On error the gateway retries
 	// within a second. If nil, all gateways are admitted.
 	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
-	// Goodbye, if set, is called when a gateway deregisters.
-	Goodbye func(ctx context.Context, name string) error
+	// OnDeregister, if set, is called when a gateway deregisters.
+	OnDeregister func(ctx context.Context, name string) error
 }
 
 // SimPublisher sends one controller's route tables to a [Sim]'s gateways and tracks their state.

@@ -67,7 +67,7 @@ func (w *realEnv) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server {
 		w.t.Fatal(err)
 	}
 	c := &realServer{
-		Server: routestream.New(routestream.Config{Admit: cfg.Admit, Deregister: cfg.Goodbye, PeerName: nameInMetadata}),
+		Server: routestream.New(routestream.Config{Admit: cfg.Admit, Deregister: cfg.OnDeregister, PeerName: nameInMetadata}),
 		w:      w, grpc: grpc.NewServer(routestream.ServerOptions()...), done: make(chan error, 1),
 	}
 	c.Register(c.grpc)
@@ -169,7 +169,7 @@ func (g *realGateway) validate(r routetable.Route) error {
 	return r.Validate()
 }
 
-func (g *realGateway) Reject(service, reason string) {
+func (g *realGateway) RejectRoutes(service, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if reason == "" {
@@ -179,13 +179,13 @@ func (g *realGateway) Reject(service, reason string) {
 	g.rejected[service] = reason
 }
 
-func (g *realGateway) Table() *routetable.Table          { return g.client.Table() }
-func (g *realGateway) Partition()                        { g.proxy.Cut() }
-func (g *realGateway) Heal()                             { g.proxy.Heal() }
-func (g *realGateway) Goodbye(ctx context.Context) error { return g.client.Deregister(ctx) }
+func (g *realGateway) Table() *routetable.Table             { return g.client.Table() }
+func (g *realGateway) Partition()                           { g.proxy.Cut() }
+func (g *realGateway) Heal()                                { g.proxy.Heal() }
+func (g *realGateway) Deregister(ctx context.Context) error { return g.client.Deregister(ctx) }
 
-// Tamper edits the persisted table and updates its checksum.
-func (g *realGateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
+// CorruptRoute edits the persisted table and updates its checksum.
+func (g *realGateway) CorruptRoute(service string, edit func(routetable.Route) routetable.Route) {
 	path := filepath.Join(g.dir, "routes")
 	content, err := os.ReadFile(path)
 	g.must(err)

@@ -187,10 +187,10 @@ func TestSim_SendsNothingBeforeAdmission(t *testing.T) {
 func TestSim_DeregistersGateway(t *testing.T) {
 	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var left string
-		p := s.Attach(gatewaytest.PublisherConfig{Goodbye: func(_ context.Context, name string) error { left = name; return nil }})
+		p := s.Attach(gatewaytest.PublisherConfig{OnDeregister: func(_ context.Context, name string) error { left = name; return nil }})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		if err := s.Gateway("g").Goodbye(t.Context()); err != nil {
+		if err := s.Gateway("g").Deregister(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if left != "g" || len(p.States()) != 1 || p.States()[0].Name != "h" {
@@ -204,7 +204,7 @@ func TestSim_ReportsRejectedRoute(t *testing.T) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		s.Gateway("g").Reject("a", "invalid route")
+		s.Gateway("g").RejectRoutes("a", "invalid route")
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		got := state(t, p, "g")

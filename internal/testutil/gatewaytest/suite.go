@@ -33,10 +33,10 @@ type GatewayUnderTest interface {
 	Start()
 	Partition()
 	Heal()
-	Tamper(service string, edit func(routetable.Route) routetable.Route) // called while it is stopped
-	FailPersist(err error)                                               // the reported error text may differ
-	Reject(service, reason string)
-	Goodbye(ctx context.Context) error
+	CorruptRoute(service string, edit func(routetable.Route) routetable.Route) // the gateway must be stopped
+	FailPersist(err error)                                                     // makes disk writes fail; nil undoes this
+	RejectRoutes(service, reason string)
+	Deregister(ctx context.Context) error
 }
 
 // Timeout limits how long the suite waits for a condition.
@@ -50,7 +50,7 @@ func Run(t *testing.T, open func(t *testing.T) Env) {
 	}{
 		{"OfferBeforeConnect", testTablePublishedBeforeConnect},
 		{"OfferAfterConnect", testTablePublishedAfterConnect},
-		{"NothingIsSentBeforeAdmission", testNothingIsSentBeforeAdmission},
+		{"NothingIsSentBeforeAdmission", testNoRoutesUntilGatewayIsAdmitted},
 		{"NewestOfferWins", testNewestRouteTableWins},
 		{"RestartUsesPersistedTable", testRestartUsesPersistedTable},
 		{"UnreachableGatewayStaysListed", testUnreachableGatewayStaysListed},

@@ -44,7 +44,7 @@ func testTablePublishedAfterConnect(s *suite) {
 	}
 }
 
-func testNothingIsSentBeforeAdmission(s *suite) {
+func testNoRoutesUntilGatewayIsAdmitted(s *suite) {
 	l := newFakeLeader("i", 1)
 	var open atomic.Bool
 	var asked atomic.Int32
@@ -222,7 +222,7 @@ func testRejectedRoute(s *suite) {
 	one, two := l.table(1, "a", "a-1", "b", "b-1"), l.table(2, "a", "a-2", "b", "b-2")
 	c.Offer(one)
 	s.awaitSynced(c, "g", one.Version)
-	g.Reject("a", "injected rejection")
+	g.RejectRoutes("a", "injected rejection")
 	c.Offer(two)
 	s.awaitSynced(c, "g", two.Version)
 	st := c.States()[0]
@@ -231,7 +231,7 @@ func testRejectedRoute(s *suite) {
 	}
 	s.assertRoute(g, "a", "a-1")
 	s.assertRoute(g, "b", "b-2")
-	g.Reject("a", "")
+	g.RejectRoutes("a", "")
 	three := l.table(3, "a", "a-3", "b", "b-2")
 	c.Offer(three)
 	s.awaitSynced(c, "g", three.Version)
@@ -268,7 +268,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 func testDeregistration(s *suite) {
 	l := newFakeLeader("i", 1)
 	var open atomic.Bool
-	c := s.Server(PublisherConfig{Admit: l.admit, Goodbye: func(_ context.Context, name string) error {
+	c := s.Server(PublisherConfig{Admit: l.admit, OnDeregister: func(_ context.Context, name string) error {
 		if !open.Load() || name != "g" {
 			return errors.New("store unavailable")
 		}
@@ -280,12 +280,12 @@ func testDeregistration(s *suite) {
 	s.awaitSynced(c, "g", t.Version)
 	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
-	if err := g.Goodbye(ctx); err == nil {
+	if err := g.Deregister(ctx); err == nil {
 		s.Fatal("deregistration succeeded although the store was unavailable")
 	}
 	Await(s.T, c, "g is still registered", func(m states) bool { return m["g"].Connected })
 	open.Store(true)
-	if err := g.Goodbye(ctx); err != nil {
+	if err := g.Deregister(ctx); err != nil {
 		s.Fatal(err)
 	}
 	Await(s.T, c, "g is deregistered", func(m states) bool { return len(m) == 0 })
@@ -321,7 +321,7 @@ func testTamperedTable(s *suite) {
 	c.Offer(t)
 	s.awaitSynced(c, "g", t.Version)
 	g.Stop()
-	g.Tamper("a", func(r routetable.Route) routetable.Route {
+	g.CorruptRoute("a", func(r routetable.Route) routetable.Route {
 		r.Splits = []routetable.Split{{Revision: "a-9", Percent: 100, Group: "a-9", Allowed: []string{"a-9"}}}
 		return r
 	})

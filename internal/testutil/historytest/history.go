@@ -140,6 +140,7 @@ func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 	return d, nil
 }
 
+// checkStepDone records e, a saga's StepDone event. It returns an error if e is out of order.
 func (h *history) checkStepDone(e event.Event, operation, step string) error {
 	switch {
 	case operation == "deploy":

@@ -51,13 +51,15 @@ type Behaviour struct {
 
 // Command records a command that a simulated host executed or rejected.
 type Command struct {
-	Epoch             view.Epoch
-	Host              string
-	Kind              string // "prepare", "assign", "stop", "release" or "release empty"
+	Epoch view.Epoch
+	Host  string
+	// Kind is "prepare", "assign", "stop" or "release", which permits the host to exit. It is "release
+	// empty" if the controller gave that permission because it saw no instances on the host.
+	Kind              string
 	Slot              string // set for assign and stop
 	Revision          string // set for prepare and assign
-	RestartGeneration int32
-	Err               error // non-nil if rejected
+	RestartGeneration int32  // set for assign; an increase restarts the slot's instance
+	Err               error  // non-nil if rejected
 }
 
 // Sim simulates a fleet of hosts deterministically in memory. It uses only timers, so it works in a
@@ -70,7 +72,7 @@ type Sim struct {
 	started         int // number of processes started
 	commandLog      []Command
 	observer        InstanceObserver
-	killedOnRelease []string // see KilledOnRelease
+	killedOnRelease []string // IDs of instances killed because their host was wrongly considered empty
 }
 
 type simHost struct {
@@ -209,7 +211,7 @@ func (s *Sim) Release(ctx context.Context, epoch view.Epoch, hostName string, r 
 					s.killedOnRelease = append(s.killedOnRelease, in.ID)
 				}
 			}
-			s.finishLeavingLocked(h)
+			s.finishShutdownLocked(h)
 		}
 	})
 }

@@ -54,14 +54,14 @@ func (s *Sim) Crash(hostName string) {
 	})
 }
 
-// Leave starts a host's graceful shutdown, as SIGTERM does. Release or FinishLeaving completes it.
-func (s *Sim) Leave(hostName string) {
+// StartShutdown starts a host's graceful shutdown, as SIGTERM does. Release or FinishShutdown completes it.
+func (s *Sim) StartShutdown(hostName string) {
 	s.updateHost(hostName, func(h *simHost) { h.leaving = true })
 }
 
-// FinishLeaving ends a host's graceful shutdown as if it had timed out, killing its instances.
-func (s *Sim) FinishLeaving(hostName string) {
-	s.updateHost(hostName, s.finishLeavingLocked)
+// FinishShutdown ends a host's graceful shutdown as if it had timed out, killing its instances.
+func (s *Sim) FinishShutdown(hostName string) {
+	s.updateHost(hostName, s.finishShutdownLocked)
 }
 
 // SetUnschedulable makes the host report that it accepts no new instances. Pass "" to undo this.
@@ -77,7 +77,7 @@ func (s *Sim) KilledOnRelease() []string {
 	return slices.Clone(s.killedOnRelease)
 }
 
-func (s *Sim) finishLeavingLocked(h *simHost) {
+func (s *Sim) finishShutdownLocked(h *simHost) {
 	s.killAllLocked(h)
 	h.saveLastReport()
 	h.connected, h.running, h.left, h.lastReport = false, false, true, nil

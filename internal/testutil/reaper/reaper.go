@@ -56,8 +56,8 @@ func setUpTempDirAndReaper() error {
 	return os.Setenv("TMPDIR", dir)
 }
 
-// startReaper starts the reaper process for the tests' temporary directory. Closing the returned
-// descriptor triggers the reaper. It is not an *os.File, which the garbage collector could close.
+// startReaper starts a process that waits for fd to be closed, and then kills the leftover processes
+// that refer to tempDir. fd is not an *os.File, which the garbage collector could close early.
 func startReaper(tempDir string) (fd int, err error) {
 	self, err := os.Executable()
 	if err != nil {

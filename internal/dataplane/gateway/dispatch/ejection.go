@@ -58,7 +58,8 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 	return ejections, q.dispatch()
 }
 
-// updateHistories records results, keyed by instance ID, and reports whether any ejection expired.
+// updateHistories adds one second of request results to each instance's success and failure counts.
+// It also restores the instances whose ejection has expired, and reports whether there were any.
 func (q *Queue) updateHistories(results map[string]Results, now time.Duration) (restored bool) {
 	for _, r := range q.histories {
 		r.Counts = r.Decayed()

@@ -20,6 +20,7 @@ type EndpointStatus struct {
 	Excluded bool
 }
 
+// priority returns the instance's load-balancing tier. Lower tiers receive requests first.
 func (s EndpointStatus) priority() (r priority) {
 	if s.HealthIgnored {
 		r += 2
@@ -33,7 +34,8 @@ func (s EndpointStatus) priority() (r priority) {
 // priority orders instances for selection, by health and then by zone. Lower values are used first.
 type priority uint8
 
-const numPriorities = 4 // fraction guard inactive or active, times local or remote zone
+// numPriorities is the number of load-balancing tiers into which instances are ranked.
+const numPriorities = 4
 
 // EndpointStatuses returns the statuses of a view's endpoints by instance ID, for the given request
 // group. It returns nil for a nil view. An empty gatewayZone disables zone preference.
@@ -53,7 +55,8 @@ func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]End
 }
 
 // prefersZone reports whether instances in zone are used first. The service's policy must allow it.
-// The zone must also have at least the average total weight, or it would be overloaded.
+// To avoid overload, the zone's capacity (the sum of its instances' weights) must be at least that of
+// the average zone.
 func prefersZone(s *view.Service, group, zone string) bool {
 	if zone == "" || s.AnyZone || s.HealthIgnored(group, zone) {
 		return false

@@ -1,11 +1,8 @@
 package dispatch
 
-// State of an instance, as this gateway sees it.
-//
-//	Live ──terminating──► Terminating ──gone──► Gone
-//	 │ ▲                                         ▲
-//	 │ └──offered──┐                             │
-//	 └──refused──► Refused ──────────gone────────┘
+// State is an instance's lifecycle state at this gateway. A Live instance becomes Refused when it
+// refuses a connection, and Live again when its host grants new credits. It becomes Terminating when
+// its host starts to stop it, and Gone when it exits.
 type State uint8
 
 const (
@@ -39,9 +36,8 @@ type Instance struct {
 	creditsToReturn int
 	// selectable is set if the instance may receive requests.
 	selectable bool
-	// weight and priority steer load balancing. Local ejection and failing open override the view's.
-	weight   int
-	priority priority
+	weight     int      // effective load-balancing weight, in thousandths
+	priority   priority // instances with lower values receive requests first
 }
 
 // State returns the instance's lifecycle state.

@@ -90,7 +90,8 @@ func (q *Queue) leastBusy(prio priority, minWeight int, excluded *Instance) *Ins
 	return ties[q.randomBelow(uint64(len(ties)))]
 }
 
-// weightedRandom picks a matching selectable instance by credits times weight, or returns nil.
+// weightedRandom picks a selectable instance that satisfies matches, or returns nil if there is none.
+// Each instance's probability is proportional to its credits multiplied by its weight.
 func (q *Queue) weightedRandom(matches func(*Instance) bool) *Instance {
 	var total uint64
 	for _, inst := range q.selectable {

@@ -16,8 +16,8 @@ type Rules struct {
 	TableVersion view.Version
 	// VersionText is TableVersion, formatted for response headers and logs.
 	VersionText string
-	// Splits lists the shares of the service's traffic that go to this queue. A queued request does not
-	// record its split, so an instance must be allowed by all of them.
+	// Splits lists the shares of the service's traffic that go to this queue. Each names the revisions
+	// that may serve it. The queue mixes their requests, so it uses only revisions common to all.
 	Splits []routetable.Split
 	// Hold keeps all requests queued.
 	Hold bool
@@ -87,7 +87,7 @@ type SplitChooser struct {
 	tags              map[string]int // split index by tag
 }
 
-// NewSplitChooser returns a SplitChooser for the given splits.
+// NewSplitChooser returns a chooser that divides a service's requests among the given traffic shares.
 func NewSplitChooser(splits []routetable.Split) *SplitChooser {
 	c := &SplitChooser{tags: map[string]int{}}
 	for i, s := range splits {

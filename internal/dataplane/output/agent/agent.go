@@ -52,7 +52,7 @@ const (
 // Agent serves endpoint lookups and load-balancing picks to programs on the same machine.
 type Agent struct {
 	cfg     Config
-	picks   *pickTable
+	picks   *inFlightRequests
 	metrics metrics
 	limiter limiter
 	denied  atomic.Uint64 // requests denied by a caller policy
@@ -72,7 +72,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg.Identity = func() string { return "" }
 	}
 	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
-	a.picks = newPickTable(cfg.Now)
+	a.picks = newInFlightRequests(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
 	before := cfg.Resolver.PersistedServices()
 	for _, s := range before {
@@ -188,5 +188,5 @@ func (a *Agent) noViewError(service string) error {
 	if !s.Connected {
 		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", service)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached endpoints for %s yet", service)
+	return errcode.New(errcode.Unavailable, "check the service name with `fairlead get`; if it is correct, retry (the wait parameter waits for endpoints)", "no cached endpoints for service %q: the control plane has not sent any", service)
 }

@@ -9,7 +9,7 @@ import (
 
 func TestPickTable_ExpiresUnfinishedPicks(t *testing.T) {
 	now := time.Unix(0, 0)
-	p := newPickTable(func() time.Time { return now })
+	p := newInFlightRequests(func() time.Time { return now })
 	early := p.add("web", "payments", resolver.Pick{})
 	now = now.Add(pickTTL)
 	late := p.add("web", "payments", resolver.Pick{})
@@ -27,13 +27,13 @@ func TestPickTable_ExpiresUnfinishedPicks(t *testing.T) {
 }
 
 func TestPickTable_OverflowSparesOtherWorkloads(t *testing.T) {
-	p := newPickTable(time.Now)
+	p := newInFlightRequests(time.Now)
 	first := p.add("web", "payments", resolver.Pick{})
-	for range maxOpenPicks + 10 {
+	for range maxInFlightRequests + 10 {
 		p.add("job", "payments", resolver.Pick{})
 	}
-	if p.len() != maxOpenPicks {
-		t.Errorf("%d open picks, want maxOpenPicks", p.len())
+	if p.len() != maxInFlightRequests {
+		t.Errorf("%d open picks, want maxInFlightRequests", p.len())
 	}
 	if _, ok := p.take("web", first); !ok {
 		t.Error("another workload's pick was evicted")

@@ -56,7 +56,7 @@ func (a *Agent) postOutcomes(w http.ResponseWriter, r *http.Request) {
 	body, err := readLimitedBody(r)
 	if err == nil {
 		if err = protojson.Unmarshal(body, m); err != nil {
-			err = errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "cannot parse the report: %w", err)
+			err = errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "invalid JSON in the request body: %w", err)
 		}
 	}
 	if err != nil {

@@ -21,11 +21,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-type workloadKey struct{}
+type workloadContextKey struct{} // the value is the name of the program that called the agent
 
 // workloadFromContext returns the name of the calling program, or "" for the agent itself.
 func workloadFromContext(ctx context.Context) string {
-	w, _ := ctx.Value(workloadKey{}).(string)
+	w, _ := ctx.Value(workloadContextKey{}).(string)
 	return w
 }
 
@@ -35,13 +35,13 @@ type socketPeer struct {
 	err      error
 }
 
-type socketPeerKey struct{}
+type socketPeerContextKey struct{}
 
 // SocketContext is an http.Server ConnContext function that identifies the workload by the peer's
 // user ID.
 func (a *Agent) SocketContext(ctx context.Context, c net.Conn) context.Context {
 	workload, err := a.peerWorkload(c)
-	return context.WithValue(ctx, socketPeerKey{}, socketPeer{workload, err})
+	return context.WithValue(ctx, socketPeerContextKey{}, socketPeer{workload, err})
 }
 
 // peerWorkload names the program at the other end of Unix socket c, based on its user ID.
@@ -76,7 +76,7 @@ func (a *Agent) peerWorkload(c net.Conn) (string, error) {
 // SocketHandler returns the API handler for a Unix socket. The server must use [Agent.SocketContext].
 func (a *Agent) SocketHandler() http.Handler {
 	return a.handler(func(r *http.Request) (string, error) {
-		k, ok := r.Context().Value(socketPeerKey{}).(socketPeer)
+		k, ok := r.Context().Value(socketPeerContextKey{}).(socketPeer)
 		if !ok {
 			return "", errcode.New(errcode.Internal, "", "the connection has no peer credentials")
 		}
@@ -127,7 +127,7 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 			return
 		}
 		defer a.limiter.release(workload)
-		mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), workloadKey{}, workload)))
+		mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), workloadContextKey{}, workload)))
 	})
 }
 

@@ -81,8 +81,8 @@ type encodedUpdate struct {
 	err  error
 }
 
-// encodeUpdate returns the message that brings a gateway to the target table. The message is a delta
-// from lastSent or, if that is nil, from gatewayTable. A gateway with drifted routes gets them all.
+// encodeUpdate returns the message that brings a gateway to the target table. It is a delta from
+// lastSent or, if that is nil, from gatewayTable. A gateway with a corrupt copy gets a full table.
 func (s *Server) encodeUpdate(gs *gatewayStream, lastSent *routetable.Table, gatewayTable *pb.SnapshotRef, target *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
 	case s.hasDrifted(gs):
@@ -105,14 +105,14 @@ func (s *Server) encodeUpdate(gs *gatewayStream, lastSent *routetable.Table, gat
 	return &update.msg, update.err
 }
 
-// chooseDelta returns a key for the smallest update to the target table, and a function that builds
-// the update. The update starts from base or, if base is nil, from the version in gatewayTable.
-func chooseDelta(base *routetable.Table, gatewayTable *pb.SnapshotRef, target *routetable.Table) (updateKey, func() routetable.Delta) {
-	v := wire.Version(gatewayTable.GetVersion())
+// chooseDelta returns the cache key and builder of the smallest update from a gateway's table to
+// target. base is the gateway's table. If it is nil, only the version in reportedRef is known.
+func chooseDelta(base *routetable.Table, reportedRef *pb.SnapshotRef, target *routetable.Table) (updateKey, func() routetable.Delta) {
+	v := wire.Version(reportedRef.GetVersion())
 	switch {
 	case base != nil && base.Version.Compare(target.Version) != view.Incomparable:
 		return updateKey{base.Version, base.Digest.String(), target.Version}, func() routetable.Delta { return target.DeltaFrom(base) }
-	case base != nil || v.IsZero() || v == target.Version || gatewayTable.GetDigest() == "":
+	case base != nil || v.IsZero() || v == target.Version || reportedRef.GetDigest() == "":
 		return updateKey{target: target.Version}, target.FullDelta
 	}
 	// If the gateway's copy of v is wrong, its digest check fails and it requests a full table.

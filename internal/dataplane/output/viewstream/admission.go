@@ -41,12 +41,12 @@ func (p AdmissionParams) reconnectJitter() time.Duration {
 	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.RegionLimit(p.Population)))
 }
 
-func (p AdmissionParams) proto(role string) *pb.AdmissionParams {
+func (p AdmissionParams) proto(recipientRole string) *pb.AdmissionParams {
 	out := &pb.AdmissionParams{Relays: p.Relays}
-	if !isPriorityRole(role) {
+	if !isPriorityRole(recipientRole) {
 		out.Spread = durationpb.New(p.reconnectJitter())
 	}
-	if role == acks.RoleRelay {
+	if recipientRole == acks.RoleRelay {
 		out.Population, out.Share, out.Floor = uint32(p.Population), uint32(p.Share), uint32(p.Floor)
 	}
 	return out

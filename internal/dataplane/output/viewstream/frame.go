@@ -41,7 +41,7 @@ func (f *frame) proto() *pb.ViewChange {
 	return wire.ChangeProto(change, f.epoch)
 }
 
-// standaloneMessage returns the update as a message of its own. Any of the server's streams will do.
+// standaloneMessage encodes the update as an unbatched message. stream only supplies the codec.
 func (f *frame) standaloneMessage(stream pb.SubscriptionService_SubscribeServer) (*grpc.PreparedMsg, error) {
 	f.msgOnce.Do(func() {
 		f.msgErr = f.msg.Encode(stream, &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Change{Change: f.proto()}})

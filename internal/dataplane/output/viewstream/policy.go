@@ -29,7 +29,7 @@ func (s *Server) authorizeLocked(sub *subscriber, t *topic, service string) bool
 	if h.denied = true; h.deniedAt == 0 {
 		h.deniedAt = s.Acks.Now()
 	}
-	sub.rejected = append(sub.rejected, &pb.ServiceRejection{Service: service, Reason: err.Error()})
+	sub.unsentRejections = append(sub.unsentRejections, &pb.ServiceRejection{Service: service, Reason: err.Error()})
 	sub.wakeSender()
 	s.cfg.OnDenied(err)
 	return false

@@ -60,7 +60,7 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 func (in *Inspector) startQuery(service string, limit int) (local routing.Subscriptions, query *rosterQuery, queryID uint64) {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
-	local = in.localSubscriptionsLocked(service, limit)
+	local = in.directSubscriptionsLocked(service, limit)
 	t := in.index.topics[service]
 	if t == nil {
 		return local, nil, 0
@@ -81,7 +81,8 @@ func (in *Inspector) startQuery(service string, limit int) (local routing.Subscr
 	return local, query, in.lastQueryID
 }
 
-func (in *Inspector) localSubscriptionsLocked(service string, limit int) routing.Subscriptions {
+// directSubscriptionsLocked lists the service's subscribers that are not behind a relay.
+func (in *Inspector) directSubscriptionsLocked(service string, maxResults int) routing.Subscriptions {
 	at := in.clock()
 	out := routing.Subscriptions{Service: service}
 	t := in.index.topics[service]
@@ -105,8 +106,8 @@ func (in *Inspector) localSubscriptionsLocked(service string, limit int) routing
 		}
 	}
 	slices.SortFunc(out.Subscribers, compareByLag)
-	if over := len(out.Subscribers) - limit; over > 0 {
-		out.Subscribers, out.Omitted = out.Subscribers[:limit], over
+	if over := len(out.Subscribers) - maxResults; over > 0 {
+		out.Subscribers, out.Omitted = out.Subscribers[:maxResults], over
 	}
 	return out
 }
@@ -134,7 +135,7 @@ func compareByLag(a, b routing.Subscription) int {
 func (in *Inspector) Roster(request *pb.RosterRequest) *pb.Roster {
 	limit := min(cmp.Or(int(request.GetLimit()), MaxQueryResults), MaxQueryResults)
 	in.index.mu.Lock()
-	all := in.localSubscriptionsLocked(request.GetService(), limit)
+	all := in.directSubscriptionsLocked(request.GetService(), limit)
 	in.index.mu.Unlock()
 	out := &pb.Roster{RequestId: request.GetRequestId(), Service: request.GetService(), Omitted: uint32(all.Omitted)}
 	for _, r := range all.Subscribers {

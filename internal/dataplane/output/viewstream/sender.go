@@ -196,7 +196,7 @@ func (s *sender) nextMessage(sub *subscriber, buf []*frame) (frames []*frame, co
 func (s *sender) tryTakeBatch(sub *subscriber, buf []*frame) (frames []*frame, hasMore, ok bool) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
-	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.paramsChanged) || len(sub.rejected)+len(sub.rosterRequests) > 0 {
+	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.paramsChanged) || len(sub.unsentRejections)+len(sub.rosterRequests) > 0 {
 		return nil, false, false
 	}
 	return s.takeBatchLocked(sub, buf), sub.hasQueuedViewsLocked(), true
@@ -221,9 +221,9 @@ func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse
 	if m := s.sessionUpdateLocked(sub); m != nil {
 		return m
 	}
-	if n := min(len(sub.rejected), maxRejectionsPerMessage); n > 0 {
-		rejected := sub.rejected[:n:n]
-		sub.rejected = sub.rejected[n:]
+	if n := min(len(sub.unsentRejections), maxRejectionsPerMessage); n > 0 {
+		rejected := sub.unsentRejections[:n:n]
+		sub.unsentRejections = sub.unsentRejections[n:]
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejected{Rejected: &pb.SubscriptionsRejected{Services: rejected}}}
 	}
 	if len(sub.rosterRequests) > 0 {

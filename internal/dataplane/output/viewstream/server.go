@@ -216,8 +216,8 @@ func (s *Server) stopServing() {
 	clear(s.index.closed)
 }
 
-// redirect aborts a stream that belongs on another server, and reports whether it did. It runs before
-// admission, so that redirects do not count towards the limit.
+// redirect aborts a stream that belongs on another server, and reports whether it did. Call it before
+// applying the connection rate limit, so that redirected streams do not count towards it.
 func (s *Server) redirect(sub *subscriber, hello *pb.SubscribeHello) bool {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()

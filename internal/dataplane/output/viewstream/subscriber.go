@@ -44,15 +44,15 @@ type subscriber struct {
 	cancel context.CancelFunc
 	wake   chan struct{} // wakes the sender
 
-	hello           *pb.SubscribeHello
-	epoch           view.Epoch // last announced to the client
-	open            bool       // admitted and not yet disconnected
-	handlerReturned bool
-	lastSeen        time.Time
-	subscriptions   map[string]*subscription // keyed by service
-	urgentQueue     []*subscription          // sent before deferredQueue
-	deferredQueue   []*subscription
-	rejected        []*pb.ServiceRejection
+	hello            *pb.SubscribeHello
+	epoch            view.Epoch // last announced to the client
+	open             bool       // admitted and not yet disconnected
+	handlerReturned  bool
+	lastSeen         time.Time
+	subscriptions    map[string]*subscription // keyed by service
+	urgentQueue      []*subscription          // sent before deferredQueue
+	deferredQueue    []*subscription
+	unsentRejections []*pb.ServiceRejection
 
 	welcomed         bool                // the handshake reply was sent
 	paramsChanged    bool                // the relay list and rate limits must be resent
@@ -243,7 +243,7 @@ func (s *Server) disconnect(sub *subscriber) {
 
 // closeStreamLocked marks a stream as closed and detaches its subscriptions.
 func (s *Server) closeStreamLocked(sub *subscriber) {
-	sub.open, sub.urgentQueue, sub.deferredQueue, sub.rejected, sub.rosterRequests = false, nil, nil, nil, nil
+	sub.open, sub.urgentQueue, sub.deferredQueue, sub.unsentRejections, sub.rosterRequests = false, nil, nil, nil, nil
 	sub.queuedAt = 0
 	if sub.IsRelay() {
 		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.relayState.GetSubscribers(), maxRelaySubscribers)))
@@ -332,15 +332,15 @@ func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit
 			return status.Errorf(codes.InvalidArgument, "the subscriber reported an empty cache but has a cached view of %s", a.GetService())
 		}
 		if rejection := s.checkSubscriptionLocked(sub, a.GetService()); rejection != nil {
-			sub.rejected = append(sub.rejected, rejection)
+			sub.unsentRejections = append(sub.unsentRejections, rejection)
 			continue
 		}
 		s.addSubscriptionLocked(sub, a)
 	}
-	if len(sub.rejected)+len(sub.deferredQueue) > maxQueued {
+	if len(sub.unsentRejections)+len(sub.deferredQueue) > maxQueued {
 		return status.Errorf(codes.ResourceExhausted, "the subscriber is not reading: more than %d responses are queued", maxQueued)
 	}
-	if len(sub.rejected) > 0 {
+	if len(sub.unsentRejections) > 0 {
 		sub.wakeSender()
 	}
 	return nil

@@ -12,15 +12,15 @@ import (
 
 // topic holds a service's subscriptions, its newest view, and recent views that serve as delta bases.
 type topic struct {
-	// mu is needed when the server-wide lock, index.mu, is only read-locked. It guards updateCache, and
-	// subscription.progress of the subscribers in denied.
+	// mu guards updateCache and the acknowledged versions of denied subscribers. It is not needed while
+	// the server-wide lock, index.mu, is held for writing.
 	mu sync.Mutex
 
 	name          string
 	newest        *view.Service
 	newestDigest  viewdiff.Digest
-	publishedAt   time.Duration
-	recent        []recentView // the newest is last
+	publishedAt   time.Duration // monotonic time at which newest was set
+	recent        []recentView  // the newest is last
 	updateCache   map[frameKey]*frame
 	subscriptions subscriptionList
 	denied        map[*subscriber]struct{} // subscribers that may not call the service

@@ -127,8 +127,8 @@ func (l *ledger) spareCredits(p *instanceCredits, gateway string, gatewayCount i
 	return (owned + 1) / 2
 }
 
-// isUnfairSplit reports whether donor has so many more of a request group's credits than recipient
-// that it must give one up. incoming counts the credits already recalled for recipient.
+// isUnfairSplit reports whether the donor gateway must give a credit to the recipient gateway to even
+// out their shares in a request group. incoming counts credits already on their way to the recipient.
 func (l *ledger) isUnfairSplit(group, donor, recipient string, incoming int) bool {
 	owned, other, all, eligible := incoming, 0, 0, 0
 	for _, p := range l.instances {

@@ -31,14 +31,14 @@ const (
 
 // Config configures a Broker. All fields are required.
 type Config struct {
-	Hello  *pb.CreditHello // identifies the host to gateways
-	Dial   func(gateway string) []grpc.DialOption
-	Redial time.Duration // maximum delay before reconnecting
-	Dir    *statedir.Dir
-	Now    func() time.Time
+	Hello          *pb.CreditHello // identifies the host to gateways
+	DialOptions    func(gateway string) []grpc.DialOption
+	MaxRedialDelay time.Duration
+	Dir            *statedir.Dir
+	Now            func() time.Time
 	// ReleasePort is called once no gateway can have a connection to an exited instance.
 	ReleasePort func(port int, instance string, exited time.Time) error
-	// OnChange is called, with no lock held, when [Broker.HeldByDisconnected] may have changed.
+	// OnChange signals that the credits of disconnected gateways may have changed. No lock is held.
 	OnChange func()
 }
 
@@ -61,7 +61,7 @@ type instance struct {
 
 // Broker divides each instance's credits among the gateways. It is safe for concurrent use.
 //
-// Add, Offer, ConfirmReady, Withdraw, RecordExit and HeldByDisconnected neither block nor call
+// Add, Offer, ConfirmReady, Withdraw, RecordExit and StrandedCredits neither block nor call
 // OnChange, so the caller may hold its own lock.
 type Broker struct {
 	cfg           Config
@@ -183,13 +183,13 @@ func (b *Broker) notify() {
 	b.cfg.OnChange()
 }
 
-// Add registers a running instance. offered means that an earlier host process announced it to the
-// gateways. In that case, no credits are granted until every gateway reports how many it holds.
-func (b *Broker) Add(inst Instance, offered bool) {
+// Add registers a running instance. Set alreadyOffered if gateways learned of the instance before the
+// host restarted. No credits are then granted until all gateways have reported the ones they hold.
+func (b *Broker) Add(inst Instance, alreadyOffered bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.instances[inst.ID] = &instance{Instance: inst, offered: offered, withdrawalAcks: map[string]bool{}}
-	if offered {
+	b.instances[inst.ID] = &instance{Instance: inst, offered: alreadyOffered, withdrawalAcks: map[string]bool{}}
+	if alreadyOffered {
 		b.ledger.addInstance(inst.ID, inst.Assignment.Group, inst.Assignment.Template.MaxConcurrency(), true)
 	}
 }
@@ -226,11 +226,11 @@ func (b *Broker) Withdraw(id string, drainTimeout time.Duration) {
 	}
 }
 
-// HeldByDisconnected returns how many of an instance's credits each disconnected gateway may hold.
-func (b *Broker) HeldByDisconnected(id string) map[string]int {
+// StrandedCredits returns how many of an instance's credits each disconnected gateway may hold.
+func (b *Broker) StrandedCredits(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.heldByDisconnected(id)
+	return b.ledger.strandedCredits(id)
 }
 
 // OutstandingCredits returns how many of an instance's credits gateways hold, and whether any of

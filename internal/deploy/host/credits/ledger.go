@@ -135,8 +135,8 @@ func (l *ledger) mayOwnCredits(gateway, instance string) bool {
 	return p != nil && (p.owned[gateway] > 0 || p.unreported[gateway])
 }
 
-// heldByDisconnected returns how many of an instance's credits each disconnected gateway may hold.
-func (l *ledger) heldByDisconnected(instance string) map[string]int {
+// strandedCredits returns how many of an instance's credits each disconnected gateway may hold.
+func (l *ledger) strandedCredits(instance string) map[string]int {
 	p := l.instances[instance]
 	if p == nil {
 		return nil
@@ -259,8 +259,8 @@ func (l *ledger) setQueueLength(gateway, group string, length int) []creditMessa
 	return append(out, l.recallForQueue(gateway, group, length, false)...)
 }
 
-// rebalance recalls credits for every gateway that has queued requests. Even busy gateways must give
-// up credits if they hold an unfair share. It is called every rebalanceInterval.
+// rebalance takes credits back from other gateways on behalf of each gateway with queued requests.
+// Even a busy gateway must give up an unfair share. It is called every rebalanceInterval.
 func (l *ledger) rebalance() []creditMessage {
 	var out []creditMessage
 	for _, p := range l.instances {

@@ -44,15 +44,15 @@ func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 			return
 		}
 		if now := time.Now(); l.outage.RecordFailure(now) {
-			b.log.Warn("gateway is unreachable; its share of request capacity stays reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
+			b.log.Warn("gateway is unreachable; other gateways cannot use its share of each instance's concurrency limit", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
-		retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial))
+		retry.Sleep(ctx, retry.FullJitter(b.cfg.MaxRedialDelay))
 	}
 }
 
 // runStream connects to a gateway and serves the stream until it closes.
 func (b *Broker) runStream(ctx context.Context, l *gatewayLink) error {
-	conn, err := grpc.NewClient(l.addr, b.cfg.Dial(l.name)...)
+	conn, err := grpc.NewClient(l.addr, b.cfg.DialOptions(l.name)...)
 	if err != nil {
 		return fmt.Errorf("cannot dial gateway %q: %w", l.name, err)
 	}

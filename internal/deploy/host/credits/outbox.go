@@ -96,26 +96,27 @@ func (o *outbox) pop() []*pb.ExchangeRequest {
 	return d.messages(id)
 }
 
-// messages returns the update's messages in protocol order. An exit supersedes all others.
-func (d *pendingUpdate) messages(id string) []*pb.ExchangeRequest {
+// messages converts an instance's unsent updates to gateway messages, in protocol order. If the
+// instance has exited, it returns only the exit notice.
+func (d *pendingUpdate) messages(instanceID string) []*pb.ExchangeRequest {
 	if d.exited {
-		return []*pb.ExchangeRequest{{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: id}}}}
+		return []*pb.ExchangeRequest{{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: instanceID}}}}
 	}
 	var out []*pb.ExchangeRequest
 	if d.offer != nil {
 		a := d.offer.Assignment
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
-			Instance: id, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
+			Instance: instanceID, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Address: d.offer.Addr.String(), Grant: int32(d.grant), Slot: a.Slot, AssignmentToken: d.offer.Token(),
 		}}})
 	}
 	if d.terminate {
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{
-			Instance: id, DrainMillis: d.drain.Milliseconds(),
+			Instance: instanceID, DrainMillis: d.drain.Milliseconds(),
 		}}})
 	}
 	if d.recall > 0 {
-		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: id, Credits: int32(d.recall)}}})
+		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: instanceID, Credits: int32(d.recall)}}})
 	}
 	return out
 }

@@ -25,6 +25,7 @@ const (
 // assignment token, without which the control plane rejects the log.
 type ArchiveDir string
 
+// tokenPath returns the file that holds signed proof that this host was assigned the instance.
 func (dir ArchiveDir) tokenPath(instance string) string {
 	return filepath.Join(string(dir), instance+".token")
 }

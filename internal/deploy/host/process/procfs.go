@@ -219,7 +219,8 @@ const (
 	EnvHost     = "FAIRLEAD_HOST"
 )
 
-// InstanceProcess is a running process that descends from an instance of any host on this machine.
+// InstanceProcess is an instance's main process or one of its descendants. Any Fairlead host process
+// on this machine may have started the instance.
 type InstanceProcess struct {
 	Info
 	Env           map[string]string

@@ -16,18 +16,18 @@ import (
 
 // Tree is an instance's main process, which leads a Unix session, and its descendants.
 //
-// Descendants are recorded while their parent is alive. Afterwards, one that has cleared its
-// environment and left the session could not be recognized. Making the host a subreaper would not
-// show which instance an orphan belongs to, and would not survive a host restart.
+// Descendants are recorded periodically, because an orphan may have nothing left that links it to the
+// instance. Making the host a subreaper would not show which instance an orphan belongs to, and would
+// not survive a host restart.
 type Tree struct {
 	mainProc    *Handle
-	child       *os.Process // nil if adopted
+	child       *os.Process // the main process; nil if an earlier host process started it
 	instance    string
 	descendants atomic.Value // map[int]uint64: start times by PID, replaced as a whole
 
 	// Used only by CheckListening.
 	socket          *instanceSocket
-	suspendedChecks int // consecutive checks that found the listener suspended
+	suspendedChecks int // consecutive checks that found the socket's process paused, as by SIGSTOP
 }
 
 // Start starts an instance's main process.

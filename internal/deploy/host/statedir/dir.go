@@ -23,7 +23,7 @@ var SafeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,200}$`)
 type Dir struct {
 	Root    string
 	Log     *slog.Logger
-	Ballast *Ballast
+	Ballast *Ballast // reserved disk space, released when the disk is full
 	// WriteFile replaces a file atomically. Tests override it to simulate a full disk.
 	WriteFile func(path string, data []byte) error
 

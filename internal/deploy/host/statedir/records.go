@@ -33,7 +33,7 @@ func checksum(b []byte) string {
 	return hex.EncodeToString(sum[:])[:checksumLen]
 }
 
-// addChecksum adds the checksum to a JSON object.
+// addChecksum returns the JSON object b with a final "sum" field that holds the checksum of b.
 func addChecksum(b []byte) []byte {
 	open := bytes.TrimSuffix(b, []byte("}"))
 	out := bytes.Clone(open)

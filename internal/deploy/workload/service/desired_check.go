@@ -196,6 +196,7 @@ func (t Template) checkConcurrencyAndTimeouts() error {
 	return nil
 }
 
+// checkHandoverAndGroup validates the rollout strategy (t.Handover) and the request group name.
 func (t Template) checkHandoverAndGroup() error {
 	if t.Handover != "" && t.Handover != HandoverExclusive {
 		return naming.Invalidf("omit the handover mode, or use "+HandoverExclusive+" if two revisions must never run at the same time", "unknown handover mode %q", t.Handover)

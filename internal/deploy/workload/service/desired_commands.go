@@ -33,7 +33,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	}
 	next := d.nextGenerationSameRollout(Author{})
 	next.Traffic, next.TrafficGeneration = list, next.Generation
-	if err := next.checkGroupConflicts(revs); err != nil {
+	if err := next.checkRevisionConflicts(revs); err != nil {
 		return Desired{}, err
 	}
 	changes := !slices.Equal(next.Traffic, d.Traffic)
@@ -186,9 +186,9 @@ func normalizeTargets(list []Target) []Target {
 	return list
 }
 
-// checkGroupConflicts rejects routing to two revisions that share a request group, because a queued
-// request does not record its revision. It also rejects a split if the handover mode is exclusive.
-func (d Desired) checkGroupConflicts(revs []Revision) error {
+// checkRevisionConflicts rejects a traffic split between revisions that must not run at the same time.
+// It also rejects revisions that share a request group, since queued requests do not name a revision.
+func (d Desired) checkRevisionConflicts(revs []Revision) error {
 	revisionByGroup := map[string]string{}
 	for _, t := range d.Traffic {
 		name, group := cmp.Or(t.Revision, LatestRevision), d.Template.Group

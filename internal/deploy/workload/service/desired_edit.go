@@ -254,9 +254,8 @@ func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
 	return d.settings()
 }
 
-// DesiredFor returns the desired state as it applies to the named revision. If the revision does not
-// have the desired template, it keeps the instance count, host names and traffic from before the
-// pending deploy.
+// DesiredFor returns the desired state as it applies to the named revision. While a deploy is
+// pending, other revisions keep the previous instance count, host names and traffic split.
 func (s *Snapshot) DesiredFor(revision string) Desired {
 	d := s.Desired.Value
 	if r := s.Revision(revision); r.Exists() && !s.matchesDesired(r.Value) {

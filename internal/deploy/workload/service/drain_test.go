@@ -7,9 +7,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// twoHosts returns a World with two connected, idle hosts, a and b.
-func twoHosts() *World {
-	w := &World{Hosts: map[string]fleet.HostState{}, Draining: map[string]bool{}}
+// twoHosts returns a ClusterState with two connected, idle hosts, a and b.
+func twoHosts() *ClusterState {
+	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Draining: map[string]bool{}}
 	for _, name := range []string{"a", "b"} {
 		w.Hosts[name] = fleet.HostState{Host: fleet.Host{Name: name, Zone: name}, Connected: true, Reported: true}
 	}

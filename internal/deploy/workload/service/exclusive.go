@@ -18,24 +18,24 @@ func (s *Snapshot) mustStayStopped(r Revision) bool {
 
 // Predecessors returns the service's running processes that are not in r's current slots. With
 // [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
-func (r Revision) Predecessors(w *World) []fleet.Instance {
-	return slices.DeleteFunc(slices.Clone(w.ByService[r.Service]), func(i fleet.Instance) bool {
+func (r Revision) Predecessors(cs *ClusterState) []fleet.Instance {
+	return slices.DeleteFunc(slices.Clone(cs.ByService[r.Service]), func(i fleet.Instance) bool {
 		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
 			return s.ID == i.Slot && s.Host == i.Host
 		})
-		return current || i.State == fleet.InstanceExited || w.IsRetired(i.Host)
+		return current || i.State == fleet.InstanceExited || cs.IsRetired(i.Host)
 	})
 }
 
-// exclusiveStrayGracePeriod is how long a process without a slot may run if its service allows only
-// one revision at a time. It gives the host time to report that the process is already draining.
-// Stopping such a process again would override its drain timeout.
+// exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
+// that runs one revision at a time. The host may be about to report that the process is draining, and
+// a stop command would override the drain timeout.
 const exclusiveStrayGracePeriod = 2 * time.Second
 
 // gracePeriod returns how long process i, which has no slot, may run before it is stopped.
 func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
-	switch primary := f.s.Revision(Primary(f.s.Catalog.Value.Traffic)).Value; {
-	case f.s.startBlockedByRestore(primary, f.w):
+	switch primary := f.snapshot.Revision(Primary(f.snapshot.Catalog.Value.Traffic)).Value; {
+	case f.snapshot.startBlockedByRestore(primary, f.cluster):
 		return 0 // requests are queued until the strays have stopped
 	case primary.Exclusive() && i.State != fleet.InstanceDraining:
 		return exclusiveStrayGracePeriod
@@ -88,17 +88,17 @@ func (d Desired) UnpinCommand() string {
 // planLostExclusive alerts the operator if an instance on an unreachable or revoked host cannot be
 // replaced. With [HandoverExclusive], a replacement must not start while the instance may still run.
 func (p planner) planLostExclusive() Work {
-	r := p.s.Revision(Primary(p.s.Catalog.Value.Traffic)).Value
+	r := p.snapshot.Revision(Primary(p.snapshot.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {
 		return Work{}
 	}
 	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-		if p.w.Revoked[slot.Host] && !p.w.IsRetired(slot.Host) {
+		if p.cluster.Revoked[slot.Host] && !p.cluster.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"the exclusive instance %s may still run, so it is not replaced: %s",
 				slot.ID, RevokedHostAdvice(slot.Host))}
 		}
-		if p.w.Expired[slot.Host] && !p.w.IsRetired(slot.Host) {
+		if p.cluster.Expired[slot.Host] && !p.cluster.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
 					"replaced. Restore the host, or shut it down and run `fairlead hosts retire %[1]s`",
@@ -121,10 +121,10 @@ type Process struct {
 
 // OtherProcesses returns the processes that may be running and do not belong to the named revision.
 // Processes on retired hosts are assumed to have exited.
-func (s *Snapshot) OtherProcesses(name string, w *World) []Process {
+func (s *Snapshot) OtherProcesses(name string, cs *ClusterState) []Process {
 	var out []Process
-	for _, i := range w.ByService[s.Service] {
-		if w.IsRetired(i.Host) || i.State == fleet.InstanceExited {
+	for _, i := range cs.ByService[s.Service] {
+		if cs.IsRetired(i.Host) || i.State == fleet.InstanceExited {
 			continue
 		}
 		label := i.Revision

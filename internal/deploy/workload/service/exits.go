@@ -35,15 +35,15 @@ func (e SlotExit) Text() string {
 
 // UnrecordedExits returns the unexpected process exits that should now be added to the event history.
 // It covers only deployed revisions, because a deploy in progress reports its own exits.
-func (s *Snapshot) UnrecordedExits(w *World) []SlotExit {
+func (s *Snapshot) UnrecordedExits(cs *ClusterState) []SlotExit {
 	var out []SlotExit
 	for _, r := range s.ActiveRevisions() {
 		for _, slot := range r.Value.Slots {
-			i, all, ok := latestProcess(r.Value.Processes(slot.ID, w), slot.Host)
+			i, all, ok := latestProcess(r.Value.Processes(slot.ID, cs), slot.Host)
 			if !ok {
 				continue
 			}
-			if n := w.ExitsToRecord(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
+			if n := cs.ExitsToRecord(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
 				out = append(out, SlotExit{Slot: slot, Revision: r.Value, New: n, Total: all, LastStatus: lastExitText(i)})
 			}
 		}
@@ -76,10 +76,10 @@ func lastExitText(i fleet.Instance) string {
 
 // planExitEvents plans to add unexpected process exits to the service's event history.
 func (p planner) planExitEvents() Work {
-	if !slices.ContainsFunc(p.w.ByService[p.s.Service], func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
+	if !slices.ContainsFunc(p.cluster.ByService[p.snapshot.Service], func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
 		return Work{} // fast path
 	}
-	if exits := p.s.UnrecordedExits(p.w); len(exits) > 0 {
+	if exits := p.snapshot.UnrecordedExits(p.cluster); len(exits) > 0 {
 		return Work{Kind: WorkRecordExits, Revision: exits[0].Revision.Name, Reason: exits[0].Text()}
 	}
 	return Work{}

@@ -38,16 +38,16 @@ func FailedReleaseHint(service string, code saga.Code) string {
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)
 }
 
-// failedSinceRequest reports whether saga r failed because of the deployed program or its settings,
+// failedAndNotRetried reports whether saga r failed because of the deployed program or its settings,
 // and no deploy, rollback, retry or abort has been requested since.
-func (d Desired) failedSinceRequest(r saga.Record) bool {
+func (d Desired) failedAndNotRetried(r saga.Record) bool {
 	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RolloutGeneration()
 }
 
-// BlockedBy reports whether saga r blocks further rollout. It does if it failed because of the
-// program or its settings, until the operator retries, replaces or aborts it.
+// BlockedBy reports whether saga r is a failed rollout that the operator must retry, replace or
+// abort. Only failures caused by the deployed program or its settings count.
 func (d Desired) BlockedBy(r saga.Record) bool {
-	return d.failedSinceRequest(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
+	return d.failedAndNotRetried(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
 }
 
 // FailedRelease returns the failed deploy or traffic change that awaits an operator, if any.
@@ -71,7 +71,7 @@ func (s *Snapshot) IsFailedRelease(revision string) bool {
 // or zero. It ignores failures from before the last deploy, rollback, retry or abort.
 func (s *Snapshot) failedGeneration() (generation int32) {
 	for _, r := range s.Sagas {
-		if s.Desired.Value.failedSinceRequest(r.Value) {
+		if s.Desired.Value.failedAndNotRetried(r.Value) {
 			generation = max(generation, r.Value.Generation)
 		}
 	}
@@ -79,8 +79,8 @@ func (s *Snapshot) failedGeneration() (generation int32) {
 }
 
 func (p planner) lastTrafficChangeFailed() bool {
-	return slices.ContainsFunc(p.s.Sagas, func(r Doc[saga.Record]) bool {
-		return r.Value.Kind == WorkTraffic && p.s.Desired.Value.BlockedBy(r.Value)
+	return slices.ContainsFunc(p.snapshot.Sagas, func(r Doc[saga.Record]) bool {
+		return r.Value.Kind == WorkTraffic && p.snapshot.Desired.Value.BlockedBy(r.Value)
 	})
 }
 
@@ -91,16 +91,16 @@ func (s *Snapshot) RolloutIncomplete(r Revision) bool {
 }
 
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
-func (r Revision) CrashingSlots(w *World) []Slot {
+func (r Revision) CrashingSlots(cs *ClusterState) []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
-		all := r.Processes(s.ID, w)
+		all := r.Processes(s.ID, cs)
 		return slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) ||
 			!slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.Restarts > 0 })
 	})
 }
 
-// Retry returns a desired state that requests a failed deploy or traffic change again. If an
-// automatic retry is already scheduled, it then runs immediately.
+// Retry returns a desired state that retries a failed deploy or traffic change. A rollout that is
+// waiting for an automatic retry skips the rest of its delay.
 func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err

@@ -106,7 +106,7 @@ func (h *Health) State() (HealthState, HealthReason) {
 // DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
 // not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
 // verdict counts as healthy.
-func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[string]InstanceHealth) Health {
+func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {
 		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
@@ -117,17 +117,17 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 		}
 		h.NoRevision = false
 		for _, slot := range r.Slots {
-			if w.Revoked[slot.Host] && !w.IsRetired(slot.Host) {
+			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
 				h.Pending++
 				h.HostRevoked = true
 				continue
 			}
-			if w.HostUnreachable(slot.Host) {
+			if cs.HostUnreachable(slot.Host) {
 				h.Unreachable++
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			h.Add(r.SlotHealth(slot, w, verdicts))
+			h.Add(r.SlotHealth(slot, cs, verdicts))
 		}
 	}
 	slices.Sort(h.UnreachableHosts)
@@ -137,14 +137,14 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 
 // SlotHealth returns the health of one instance, given health check results by instance ID. During a
 // restart the slot has two processes, and the healthier one counts.
-func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHealth) InstanceHealth {
+func (r Revision) SlotHealth(slot Slot, cs *ClusterState, verdicts map[string]InstanceHealth) InstanceHealth {
 	best := InstancePending
-	for _, i := range r.Processes(slot.ID, w) {
+	for _, i := range r.Processes(slot.ID, cs) {
 		verdict, evaluated := verdicts[i.ID]
 		if !evaluated {
 			verdict = InstanceHealthy
 		}
-		state := w.ProcessState(i)
+		state := cs.ProcessState(i)
 		if state == fleet.InstanceLive || state == fleet.InstanceStarting && verdict == InstanceUnhealthy {
 			best = max(best, verdict)
 		}
@@ -154,9 +154,9 @@ func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHe
 
 // HostUnreachable reports whether a host that should be running is in contact with neither the
 // control plane nor a gateway.
-func (w *World) HostUnreachable(host string) bool {
-	h := w.Hosts[host]
-	return !h.Reachable() && !h.Left && !w.IsRetired(host) && !w.Revoked[host] && w.ReachableOnlyVia(host) == ""
+func (cs *ClusterState) HostUnreachable(host string) bool {
+	h := cs.Hosts[host]
+	return !h.Reachable() && !h.Left && !cs.IsRetired(host) && !cs.Revoked[host] && cs.ReachableOnlyVia(host) == ""
 }
 
 // States that ProcessState returns in place of a host's outdated report.
@@ -167,14 +167,14 @@ const (
 )
 
 // ProcessState returns i's state for display, or its host's state if the report may be outdated.
-func (w *World) ProcessState(i fleet.Instance) fleet.InstanceState {
+func (cs *ClusterState) ProcessState(i fleet.Instance) fleet.InstanceState {
 	switch {
 	case i.State == fleet.InstanceExited:
-	case w.IsRetired(i.Host):
+	case cs.IsRetired(i.Host):
 		return InstanceHostRetired
-	case w.Revoked[i.Host]:
+	case cs.Revoked[i.Host]:
 		return InstanceHostRevoked
-	case w.HostUnreachable(i.Host):
+	case cs.HostUnreachable(i.Host):
 		return InstanceHostUnreachable
 	}
 	return i.State

@@ -17,10 +17,10 @@ var ErrNoHost = errors.New("no host is connected")
 
 // Grow returns the revision with instances added until it has n. Existing ones do not move. It
 // prefers healthy hosts, then spreads across zones and hosts, and breaks ties by load and name.
-func (r Revision) Grow(n int, w *World) (Revision, error) {
+func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
 	for len(r.Slots) < n {
-		h, err := pickHostForNewSlot(r.Slots, w)
+		h, err := pickHostForNewSlot(r.Slots, cs)
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
@@ -78,69 +78,70 @@ func GatewaysByHost(gateways []KnownGateway) map[string]string {
 
 // ReachableOnlyVia names a gateway that can reach the host although the control plane cannot, or
 // returns "". Such a host's instances keep serving, but cannot be stopped or replaced.
-func (w *World) ReachableOnlyVia(host string) string {
-	if h := w.Hosts[host]; h.Reachable() || h.Left || w.Revoked[host] {
+func (cs *ClusterState) ReachableOnlyVia(host string) string {
+	if h := cs.Hosts[host]; h.Reachable() || h.Left || cs.Revoked[host] {
 		return ""
 	}
-	return w.GatewayByHost[host]
+	return cs.GatewayByHost[host]
 }
 
 // Lost reports whether the host is considered gone: it is retired or revoked, or has been out of
 // contact with the control plane for too long and no gateway is connected to it.
-func (w *World) Lost(host string) bool { return w.Expired[host] || w.IsRetired(host) }
+func (cs *ClusterState) Lost(host string) bool { return cs.Expired[host] || cs.IsRetired(host) }
 
-// IsRetired reports whether an operator retired the host and it has not reconnected.
-func (w *World) IsRetired(host string) bool {
-	return w.Retired != nil && w.Retired(host) && !w.Hosts[host].Connected
+// IsRetired reports whether an operator removed the host from the cluster and it has not reconnected.
+func (cs *ClusterState) IsRetired(host string) bool {
+	return cs.Retired != nil && cs.Retired(host) && !cs.Hosts[host].Connected
 }
 
-// SlotsOnLostHosts returns the slots to move off lost hosts, or nil if no host is reachable. If r is
-// [MayRouteToRevision.Exclusive], only retired hosts count, because the others may still run its instances.
-func (r Revision) SlotsOnLostHosts(w *World) []Slot {
-	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), fleet.HostState.Reachable) {
+// SlotsOnLostHosts returns the slots to move off hosts that are considered gone, or nil if no host is
+// reachable. If r forbids old and new instances to overlap, an operator must first remove the host
+// from the cluster, because the old instances may still be running.
+func (r Revision) SlotsOnLostHosts(cs *ClusterState) []Slot {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(cs.Hosts)), fleet.HostState.Reachable) {
 		return nil
 	}
-	return filter(r.Slots, func(s Slot) bool { return w.Lost(s.Host) && (!r.Exclusive() || w.IsRetired(s.Host)) })
+	return filter(r.Slots, func(s Slot) bool { return cs.Lost(s.Host) && (!r.Exclusive() || cs.IsRetired(s.Host)) })
 }
 
 // SlotsOnPartitionedHosts returns the slots on hosts that only gateways can reach.
-func (r Revision) SlotsOnPartitionedHosts(w *World) []Slot {
-	return filter(r.Slots, func(s Slot) bool { return w.ReachableOnlyVia(s.Host) != "" })
+func (r Revision) SlotsOnPartitionedHosts(cs *ClusterState) []Slot {
+	return filter(r.Slots, func(s Slot) bool { return cs.ReachableOnlyVia(s.Host) != "" })
 }
 
 // EvictLost marks r's instances on lost hosts for removal; they are stopped if the host returns.
-func (r Revision) EvictLost(w *World) Revision {
-	gone := r.SlotsOnLostHosts(w)
+func (r Revision) EvictLost(cs *ClusterState) Revision {
+	gone := r.SlotsOnLostHosts(cs)
 	r.Leaving = append(slices.Clone(r.Leaving), gone...)
 	r.Slots = slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(gone, s) })
 	return r
 }
 
-func pickHostForNewSlot(existingSlots []Slot, w *World) (fleet.Host, error) {
+func pickHostForNewSlot(existingSlots []Slot, cs *ClusterState) (fleet.Host, error) {
 	zones, hosts := countSlots(existingSlots)
 	var best *fleet.HostState
-	for _, h := range w.Hosts {
-		if !h.Reachable() || w.UnschedulableReason(h.Name) != "" {
+	for _, h := range cs.Hosts {
+		if !h.Reachable() || cs.UnschedulableReason(h.Name) != "" {
 			continue
 		}
 		if best == nil || cmp.Or(
-			cmp.Compare(w.healthPenalty(h.Name), w.healthPenalty(best.Name)),
+			cmp.Compare(cs.healthPenalty(h.Name), cs.healthPenalty(best.Name)),
 			cmp.Compare(zones[h.Zone], zones[best.Zone]),
 			cmp.Compare(hosts[h.Name], hosts[best.Name]),
-			cmp.Compare(w.Load[h.Name], w.Load[best.Name]),
+			cmp.Compare(cs.Load[h.Name], cs.Load[best.Name]),
 			cmp.Compare(h.Name, best.Name)) < 0 {
 			best = &h
 		}
 	}
 	if best == nil {
-		return fleet.Host{}, w.placementError()
+		return fleet.Host{}, cs.placementError()
 	}
 	return best.Host, nil
 }
 
 // healthPenalty returns 1 for an unhealthy host and 0 otherwise, so healthy hosts sort first.
-func (w *World) healthPenalty(host string) int {
-	if w.UnhealthyReason == nil || w.UnhealthyReason(host) == "" {
+func (cs *ClusterState) healthPenalty(host string) int {
+	if cs.UnhealthyReason == nil || cs.UnhealthyReason(host) == "" {
 		return 0
 	}
 	return 1
@@ -157,13 +158,13 @@ func countSlots(slots []Slot) (zones, hosts map[string]int) {
 }
 
 // ExpireRevokedHosts marks hosts whose identity was revoked as lost, since they cannot reconnect.
-// Call it while building the World, after Hosts and Expired are filled.
-func (w *World) ExpireRevokedHosts() {
-	for name := range w.Revoked {
-		w.Expired[name] = true
-		if h, seen := w.Hosts[name]; seen {
+// Call it while building the ClusterState, after Hosts and Expired are filled.
+func (cs *ClusterState) ExpireRevokedHosts() {
+	for name := range cs.Revoked {
+		cs.Expired[name] = true
+		if h, seen := cs.Hosts[name]; seen {
 			h.Connected = false // its stream may not be closed yet
-			w.Hosts[name] = h
+			cs.Hosts[name] = h
 		}
 	}
 }
@@ -175,13 +176,13 @@ func RevokedHostAdvice(host string) string {
 }
 
 // SlotsToRebalance returns the slots to move to spread r evenly over zones and hosts. It returns nil
-// if r is [MayRouteToRevision.Exclusive], or if any of its hosts is unreachable or draining.
-func (r Revision) SlotsToRebalance(w *World) []Slot {
+// if r forbids old and new instances to overlap, or if one of its hosts is unreachable or draining.
+func (r Revision) SlotsToRebalance(cs *ClusterState) []Slot {
 	if r.Exclusive() {
 		return nil
 	}
 	for _, s := range r.Slots {
-		if !w.Hosts[s.Host].Reachable() || w.DrainReason(s.Host) != "" {
+		if !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" {
 			return nil
 		}
 	}
@@ -189,7 +190,7 @@ func (r Revision) SlotsToRebalance(w *World) []Slot {
 	for range r.Slots {
 		shrunk := r.Shrink(len(r.Slots) - 1)
 		from := shrunk.Leaving[len(shrunk.Leaving)-1]
-		to, err := pickHostForNewSlot(shrunk.Slots, w)
+		to, err := pickHostForNewSlot(shrunk.Slots, cs)
 		if err != nil || !r.improvesSpread(from, to) {
 			break
 		}
@@ -210,15 +211,15 @@ func (r Revision) improvesSpread(slot Slot, newHost fleet.Host) bool {
 }
 
 // SpreadWarnings returns a warning if the revision's instances could be spread more evenly.
-func (r Revision) SpreadWarnings(w *World) alert.List {
-	moves := r.SlotsToRebalance(w)
+func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
+	moves := r.SlotsToRebalance(cs)
 	if len(moves) == 0 {
 		return nil
 	}
 	_, hosts := countSlots(r.Slots)
 	rest := r
 	rest.Slots = r.slotsExcept(moves[:1])
-	to, err := pickHostForNewSlot(rest.Slots, w)
+	to, err := pickHostForNewSlot(rest.Slots, cs)
 	if err != nil {
 		return nil
 	}
@@ -233,11 +234,11 @@ func (r Revision) ActiveSlots() []Slot {
 	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
 }
 
-// RevokedSlots returns the slots that must no longer receive traffic from route: removed slots, and
-// slots on excluded hosts. activeExcluded reports whether an excluded host has an active slot.
+// RevokedSlots returns the slots that route must no longer use, because they were removed or their
+// host is banned. bannedHostInUse is true if a slot on a banned host would otherwise get traffic.
 func (s *Snapshot) RevokedSlots(
-	route routetable.Route, excluded func(host string) bool,
-) (revoked []routetable.SlotRange, activeExcluded bool) {
+	route routetable.Route, isBanned func(host string) bool,
+) (revoked []routetable.SlotRange, bannedHostInUse bool) {
 	for _, doc := range s.Revisions {
 		r := doc.Value
 		if !RoutesTo(route, r.Name) {
@@ -245,8 +246,8 @@ func (s *Snapshot) RevokedSlots(
 		}
 		bounds := []int{r.NextIndex}
 		for _, slot := range r.ActiveSlots() {
-			if excluded(slot.Host) {
-				activeExcluded = true
+			if isBanned(slot.Host) {
+				bannedHostInUse = true
 			} else if index, ok := routetable.SlotIndex(r.Name, slot.ID); ok {
 				bounds = append(bounds, index)
 			}
@@ -260,5 +261,5 @@ func (s *Snapshot) RevokedSlots(
 			start = end + 1
 		}
 	}
-	return revoked, activeExcluded
+	return revoked, bannedHostInUse
 }

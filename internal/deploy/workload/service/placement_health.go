@@ -10,28 +10,28 @@ import (
 
 // slotEjected reports whether the slot has running processes and all of them were taken out of
 // rotation as unhealthy.
-func (r Revision) slotEjected(s Slot, w *World) bool {
-	if w == nil || w.Ejected == nil {
+func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
+	if cs == nil || cs.Ejected == nil {
 		return false
 	}
 	some := false
-	for _, i := range r.Processes(s.ID, w) {
+	for _, i := range r.Processes(s.ID, cs) {
 		if i.State == fleet.InstanceExited {
 			continue
 		}
-		if some = true; !w.Ejected(i.Service, i.ID) {
+		if some = true; !cs.Ejected(i.Service, i.ID) {
 			return false
 		}
 	}
 	return some
 }
 
-// ShrinkEjectedFirst is like [MayRouteToRevision.Shrink], but starts with the instances that were taken out of
-// rotation as unhealthy, newest first.
-func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
+// ShrinkEjectedFirst marks instances to be stopped until n remain. It starts with those taken out of
+// rotation as unhealthy, newest first. [Revision.Shrink] chooses the rest.
+func (r Revision) ShrinkEjectedFirst(n int, cs *ClusterState) Revision {
 	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
 	for i := len(r.Slots) - 1; i >= 0 && len(r.Slots) > n; i-- {
-		if s := r.Slots[i]; r.slotEjected(s, w) {
+		if s := r.Slots[i]; r.slotEjected(s, cs) {
 			r.Leaving, r.Slots = append(r.Leaving, s), slices.Delete(r.Slots, i, i+1)
 		}
 	}
@@ -40,19 +40,19 @@ func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
 
 // WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then
 // those whose health is unconfirmed, then healthy ones. The sort is stable.
-func (r Revision) WorstFirst(slots []Slot, w *World) []Slot {
+func (r Revision) WorstFirst(slots []Slot, cs *ClusterState) []Slot {
 	out := slices.Clone(slots)
-	slices.SortStableFunc(out, func(a, b Slot) int { return r.healthRank(a, w) - r.healthRank(b, w) })
+	slices.SortStableFunc(out, func(a, b Slot) int { return r.healthRank(a, cs) - r.healthRank(b, cs) })
 	return out
 }
 
 // healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
-func (r Revision) healthRank(s Slot, w *World) int {
-	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, w)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
+func (r Revision) healthRank(s Slot, cs *ClusterState) int {
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 	switch {
-	case len(running) == 0 || r.slotEjected(s, w):
+	case len(running) == 0 || r.slotEjected(s, cs):
 		return 0
-	case w.Unverified != nil && slices.ContainsFunc(running, func(i fleet.Instance) bool { return w.Unverified(i.Service, i.ID) }):
+	case cs.Unverified != nil && slices.ContainsFunc(running, func(i fleet.Instance) bool { return cs.Unverified(i.Service, i.ID) }):
 		return 1
 	}
 	return 2
@@ -63,18 +63,18 @@ const minEjectedPerHost = 2
 
 // UnhealthyHosts returns an alert message for each suspect host, keyed by name. A host is suspect if
 // all of its live instances are ejected, although one of their services is healthy elsewhere.
-func (w *World) UnhealthyHosts() map[string]string {
+func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
-	if w.Ejected == nil {
+	if cs.Ejected == nil {
 		return unhealthy
 	}
 	healthyServices, healthyHosts := map[string]bool{}, map[string]bool{}
 	ejected := map[string][]string{} // the service of each ejected instance, by host
-	for _, h := range w.Hosts {
+	for _, h := range cs.Hosts {
 		for _, i := range h.Instances {
 			switch {
 			case i.State != fleet.InstanceLive:
-			case w.Ejected(i.Service, i.ID):
+			case cs.Ejected(i.Service, i.ID):
 				ejected[h.Name] = append(ejected[h.Name], i.Service)
 			default:
 				healthyServices[i.Service], healthyHosts[h.Name] = true, true

@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// parseWorld builds a World from a list of live instances: "host:service+" is in rotation and
+// parseCluster builds a ClusterState from a list of live instances: "host:service+" is in rotation and
 // "host:service-" is ejected.
-func parseWorld(text string) *World {
-	w := &World{Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}}
+func parseCluster(text string) *ClusterState {
+	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}}
 	out := map[string]bool{} // by instance
 	for i, x := range strings.Fields(text) {
 		host, name, _ := strings.Cut(x, ":")
@@ -34,7 +34,7 @@ func parseWorld(text string) *World {
 	return w
 }
 
-func (w *World) revision(name string) Revision {
+func (w *ClusterState) revision(name string) Revision {
 	r := Revision{Name: name + "-00001", Service: name}
 	for i := range 10 {
 		id := fleet.SlotID(r.Name, i)
@@ -58,7 +58,7 @@ func TestShrink_RemovesEjectedFirst(t *testing.T) {
 		{"a:s+ b:s+ c:s-", 3, "0 1 2"},
 		{"a:s+ b:s+ c:s+", 2, "0 1"}, // default order
 	} {
-		w := parseWorld(x.world)
+		w := parseCluster(x.world)
 		r := w.revision("s").ShrinkEjectedFirst(x.n, w)
 		var left []string
 		for _, s := range r.Slots {
@@ -68,7 +68,7 @@ func TestShrink_RemovesEjectedFirst(t *testing.T) {
 			t.Errorf("%s to %d: left %s, want %s", x.world, x.n, got, x.left)
 		}
 	}
-	if r := parseWorld("a:s- b:s+").revision("s").ShrinkEjectedFirst(1, &World{}); len(r.Slots) != 1 {
+	if r := parseCluster("a:s- b:s+").revision("s").ShrinkEjectedFirst(1, &ClusterState{}); len(r.Slots) != 1 {
 		t.Errorf("without verdicts %d slots are left", len(r.Slots))
 	}
 }
@@ -80,7 +80,7 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 		{"a:s+ b:s+ c:s+", "i1 i2", "1 2 0"},
 		{"a:s+ b:s+ c:s+", "", "0 1 2"},
 	} {
-		w := parseWorld(x.world)
+		w := parseCluster(x.world)
 		w.Unverified = func(_, instance string) bool { return slices.Contains(strings.Fields(x.unverified), instance) }
 		r := w.revision("s")
 		var got []string
@@ -91,7 +91,7 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 			t.Errorf("%s, unverified %q: order = %v, want %s", x.world, x.unverified, got, x.want)
 		}
 	}
-	w := parseWorld("a:s+ b:s+")
+	w := parseCluster("a:s+ b:s+")
 	r := w.revision("s")
 	w.Instances[r.Slots[1].ID][0].State = fleet.InstanceExited
 	if got := r.WorstFirst(r.Slots, w); got[0].ID != "s-00001.1" {
@@ -111,7 +111,7 @@ func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
 		{"a:s- a:s- a:t+ b:s+", "", "b"}, // the host has a healthy instance
 		{"a:s- a:s-", "", "a"},
 	} {
-		w := parseWorld(x.world)
+		w := parseCluster(x.world)
 		var unhealthy []string
 		for host, reason := range w.UnhealthyHosts() {
 			unhealthy = append(unhealthy, host)
@@ -127,7 +127,7 @@ func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
 			t.Errorf("%s: placed on %v, %v", x.world, r.Slots, err)
 		}
 	}
-	w := parseWorld("a:s- a:t- b:s+ b:t+")
+	w := parseCluster("a:s- a:t- b:s+ b:t+")
 	h := w.Hosts["b"]
 	h.Connected = false
 	w.Hosts["b"] = h

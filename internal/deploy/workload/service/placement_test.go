@@ -26,7 +26,7 @@ func TestSlotsToRebalance_FindsUnevenPlacement(t *testing.T) {
 		"three in the fuller zone": {"a1 a2 b1", "a1 a1 a2", "a1"},
 		"empty third host":         {"a1 b1 c1", "a1 b1 a1", "a1"},
 	} {
-		w := &World{Hosts: map[string]fleet.HostState{}}
+		w := &ClusterState{Hosts: map[string]fleet.HostState{}}
 		for _, h := range strings.Fields(c.hosts) {
 			w.Hosts[h] = fleet.HostState{Host: fleet.Host{Name: h, Zone: h[:1]}, Connected: true, Reported: true}
 		}

@@ -59,8 +59,8 @@ type Work struct {
 
 // Plan returns the next work for a service, based only on its arguments. The priority order is
 // deletion, open sagas, requested changes, repairs, and cleanup.
-func Plan(s *Snapshot, w *World) Work {
-	work := planner{s, w}.nextWork()
+func Plan(s *Snapshot, cs *ClusterState) Work {
+	work := planner{s, cs}.nextWork()
 	if recorded := s.Catalog.Value.NeedsOperator; work.Kind == WorkNone && s.Catalog.Exists() && recorded != work.NeedsOperator {
 		work.Kind, work.Reason = WorkNeedsOperator, "a problem that needs an operator appeared, changed or was resolved"
 	}
@@ -69,18 +69,18 @@ func Plan(s *Snapshot, w *World) Work {
 
 // planner holds the rules that choose a service's next work. Each plan method is one rule.
 type planner struct {
-	s *Snapshot
-	w *World
+	snapshot *Snapshot
+	cluster  *ClusterState
 }
 
 func (p planner) nextWork() Work {
-	if reason := p.s.corruptRecordMessage(); reason != "" {
+	if reason := p.snapshot.corruptRecordMessage(); reason != "" {
 		return Work{NeedsOperator: reason}
 	}
 	if work, blocking := p.planDelete(); blocking {
 		return work
 	}
-	if !p.s.Desired.Exists() {
+	if !p.snapshot.Desired.Exists() {
 		return p.planLeftovers()
 	}
 	if work, blocking := p.planResumeSaga(); blocking {
@@ -88,7 +88,7 @@ func (p planner) nextWork() Work {
 	}
 	needs := ""
 	for _, next := range []func() Work{
-		p.planLostExclusive, p.planDeployAfterCleanup, p.planTraffic, p.planScale, p.planRestart, p.planMarkApplied,
+		p.planLostExclusive, p.planDeployAfterCleanup, p.planTrafficChange, p.planScale, p.planRestart, p.planMarkApplied,
 		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
@@ -115,31 +115,31 @@ func (s *Snapshot) corruptRecordMessage() string {
 
 // planDelete starts or resumes the service's deletion. If blocking is true, nothing else may run.
 func (p planner) planDelete() (work Work, blocking bool) {
-	for _, r := range p.s.Sagas {
+	for _, r := range p.snapshot.Sagas {
 		if r.Value.Kind != WorkDelete || !r.Value.Open() {
 			continue
 		}
-		if reason := p.w.CannotResumeReason(r.Value); reason != "" {
+		if reason := p.cluster.CannotResumeReason(r.Value); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
-		newer := p.s.Desired.Value.Generation > r.Value.Generation
-		if r.Value.State == saga.Running || newer || p.w.RetryDue(r.Value) {
-			return resumeSagaWork(r, "the service is being deleted"), true
+		newer := p.snapshot.Desired.Value.Generation > r.Value.Generation
+		if r.Value.State == saga.Running || newer || p.cluster.RetryDue(r.Value) {
+			return newResumeSagaWork(r, "the service is being deleted"), true
 		}
 		return Work{}, true
 	}
-	if p.s.Desired.Exists() && p.s.Desired.Value.Deleted {
-		return Work{Kind: WorkDelete, Reason: fmt.Sprintf("generation %d deletes the service", p.s.Desired.Value.Generation)}, true
+	if p.snapshot.Desired.Exists() && p.snapshot.Desired.Value.Deleted {
+		return Work{Kind: WorkDelete, Reason: fmt.Sprintf("generation %d deletes the service", p.snapshot.Desired.Value.Generation)}, true
 	}
 	return Work{}, false
 }
 
 // planLeftovers cleans up after a service that has no desired state.
 func (p planner) planLeftovers() Work {
-	if len(p.s.Revisions)+len(p.s.Sagas) > 0 || p.s.Catalog.Exists() {
+	if len(p.snapshot.Revisions)+len(p.snapshot.Sagas) > 0 || p.snapshot.Catalog.Exists() {
 		return Work{NeedsOperator: "the service has stored records but no desired state; deploy it again, then delete it if it is not needed"}
 	}
-	if p.s.Routes.Exists() && p.s.Routes.Value.Current.Deleted && p.allGatewaysPersistedRoutes() {
+	if p.snapshot.Routes.Exists() && p.snapshot.Routes.Value.Current.Deleted && p.allGatewaysPersistedRoutes() {
 		return Work{Kind: WorkDropRoutes, Reason: "all gateways have persisted the service's deletion"}
 	}
 	return p.planStopStrays()
@@ -148,9 +148,9 @@ func (p planner) planLeftovers() Work {
 // allGatewaysPersistedRoutes reports whether every known gateway serves and has persisted the current
 // routes.
 func (p planner) allGatewaysPersistedRoutes() bool {
-	for _, g := range p.w.Gateways {
-		floor, unknown := g.oldestTableFor(p.s.Service, p.w)
-		if unknown || floor < p.s.Routes.Version {
+	for _, g := range p.cluster.Gateways {
+		floor, unknown := g.oldestTableFor(p.snapshot.Service, p.cluster)
+		if unknown || floor < p.snapshot.Routes.Version {
 			return false
 		}
 	}
@@ -159,44 +159,45 @@ func (p planner) allGatewaysPersistedRoutes() bool {
 
 // planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
 func (p planner) planResumeSaga() (work Work, blocking bool) {
-	for _, doc := range p.s.Sagas {
+	for _, doc := range p.snapshot.Sagas {
 		r := doc.Value
 		if !r.Open() {
 			continue
 		}
-		if reason := p.w.CannotResumeReason(r); reason != "" {
+		if reason := p.cluster.CannotResumeReason(r); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
-		cancelReason := cmp.Or(p.s.AbortReason(r), p.s.SupersededReason(r))
+		cancelReason := cmp.Or(p.snapshot.AbortReason(r), p.snapshot.SupersededReason(r))
 		switch {
 		case cancelReason != "" && r.State != saga.Compensating:
-			return resumeSagaWork(doc, cancelReason), true
-		case r.State != saga.Compensating && p.s.PauseReason(r) != "" && p.s.Routes.Value.Saga != r.ID:
+			return newResumeSagaWork(doc, cancelReason), true
+		case r.State != saga.Compensating && p.snapshot.PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
 			continue // paused; maintenance of the serving revisions continues
-		case r.State != saga.Compensating && p.s.PauseReason(r) != "":
+		case r.State != saga.Compensating && p.snapshot.PauseReason(r) != "":
 			return Work{}, true // paused after publishing routes, which must not be repaired
 		case r.State == saga.Running:
-			return resumeSagaWork(doc, "the operation is in progress"), true
+			return newResumeSagaWork(doc, "the operation is in progress"), true
 		case r.State == saga.Compensating:
-			if r.RetryAt.IsZero() || p.w.RetryDue(r) {
-				return resumeSagaWork(doc, "a failed attempt must be undone"), true
+			if r.RetryAt.IsZero() || p.cluster.RetryDue(r) {
+				return newResumeSagaWork(doc, "a failed attempt must be undone"), true
 			}
 			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
 			return Work{NeedsOperator: needs}, true
-		case p.s.Desired.Value.Generation > r.Generation && p.s.Desired.Value.RolloutGeneration() <= r.Generation && r.Kind == WorkDeploy:
-			work := resumeSagaWork(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.s.Desired.Value.Generation))
+		case p.snapshot.Desired.Value.Generation > r.Generation && p.snapshot.Desired.Value.RolloutGeneration() <= r.Generation && r.Kind == WorkDeploy:
+			work := newResumeSagaWork(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.snapshot.Desired.Value.Generation))
 			work.Kind = WorkAdopt
 			return work, true
-		case p.s.Desired.Value.Generation > r.Generation:
-			return resumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.s.Desired.Value.Generation)), true
-		case p.w.RetryDue(r):
-			return resumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
+		case p.snapshot.Desired.Value.Generation > r.Generation:
+			return newResumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.snapshot.Desired.Value.Generation)), true
+		case p.cluster.RetryDue(r):
+			return newResumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
 		}
 	}
 	return Work{}, false
 }
 
-func resumeSagaWork(doc Doc[saga.Record], reason string) Work {
+// newResumeSagaWork returns a work item that makes the controller resume the stored saga.
+func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
 	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
 }
 
@@ -259,54 +260,55 @@ func (s *Snapshot) matchesDesired(r Revision) bool {
 }
 
 func (p planner) planDeploy() Work {
-	d := p.s.Desired.Value
-	if latest := p.s.Revision(p.s.EffectiveLatestRevision()); latest.Exists() && p.s.matchesDesired(latest.Value) {
+	d := p.snapshot.Desired.Value
+	if latest := p.snapshot.Revision(p.snapshot.EffectiveLatestRevision()); latest.Exists() && p.snapshot.matchesDesired(latest.Value) {
 		return Work{}
 	}
-	if p.s.failedGeneration() > 0 {
+	if p.snapshot.failedGeneration() > 0 {
 		return Work{}
 	}
-	for _, doc := range p.s.Sagas {
+	for _, doc := range p.snapshot.Sagas {
 		r := doc.Value
 		if r.Kind != WorkDeploy {
 			continue
 		}
-		rev := p.s.Revision(r.Subject)
-		same := rev.Exists() && p.s.matchesDesired(rev.Value)
+		rev := p.snapshot.Revision(r.Subject)
+		same := rev.Exists() && p.snapshot.matchesDesired(rev.Value)
 		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.AbortedGeneration) {
 			return Work{} // awaiting a retry, or aborted
 		}
 	}
-	name := RevisionName(p.s.Service, p.s.NextRevisionNumber(p.w))
+	name := RevisionName(p.snapshot.Service, p.snapshot.NextRevisionNumber(p.cluster))
 	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d requires a new revision", d.Generation)}
 }
 
 // hasWaitingSaga reports whether a saga of the given kind is paused, or awaits a retry for the
 // current generation.
 func (p planner) hasWaitingSaga(kind string) bool {
-	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.s.Desired.Value.Generation || p.s.PauseReason(d.Value) != "")
+	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool {
+		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation || p.snapshot.PauseReason(d.Value) != "")
 	})
 }
 
-func (p planner) planTraffic() Work {
-	c := p.s.Catalog.Value
+// planTrafficChange plans a saga to apply a changed traffic split, latest revision or list of host names.
+func (p planner) planTrafficChange() Work {
+	c := p.snapshot.Catalog.Value
 	if c.Latest == "" || p.lastTrafficChangeFailed() {
 		return Work{}
 	}
-	latest := p.s.EffectiveLatestRevision()
-	parts, err := p.s.DesiredShares(latest)
+	latest := p.snapshot.EffectiveLatestRevision()
+	parts, err := p.snapshot.DesiredShares(latest)
 	if err != nil {
 		return Work{NeedsOperator: err.Error()}
 	}
-	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.s.DesiredFor(latest).AllHostNames(), c.HostNames) || p.hasWaitingSaga(WorkTraffic) {
+	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.snapshot.DesiredFor(latest).AllHostNames(), c.HostNames) || p.hasWaitingSaga(WorkTraffic) {
 		return Work{}
 	}
-	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.s.Desired.Value.Generation)}
+	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.snapshot.Desired.Value.Generation)}
 }
 
-// ActiveRevisions returns the latest revision and those in the traffic split. It omits any that is
-// forbidden to run alongside the revision with the most traffic.
+// ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
+// configured to run alone ([HandoverExclusive]), the one with the most traffic wins any conflict.
 func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 	var out []Doc[Revision]
 	for _, r := range s.Revisions {
@@ -318,13 +320,13 @@ func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 }
 
 func (p planner) planScale() Work {
-	n := p.s.EffectiveDesired().Instances
-	for _, r := range p.s.ActiveRevisions() {
-		if gone := r.Value.SlotsOnLostHosts(p.w); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
+	n := p.snapshot.EffectiveDesired().Instances
+	for _, r := range p.snapshot.ActiveRevisions() {
+		if gone := r.Value.SlotsOnLostHosts(p.cluster); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
 		}
-		if drains := r.Value.SlotsOnDrainingHosts(p.w); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.w.DrainReason(drains[0].Host))}
+		if drains := r.Value.SlotsOnDrainingHosts(p.cluster); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
 		}
 		if len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
@@ -334,9 +336,9 @@ func (p planner) planScale() Work {
 }
 
 func (p planner) planRestart() Work {
-	for _, r := range p.s.ActiveRevisions() {
-		if r.Value.RestartGeneration < p.s.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
-			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("restart %d was requested", p.s.Desired.Value.RestartGeneration)}
+	for _, r := range p.snapshot.ActiveRevisions() {
+		if r.Value.RestartGeneration < p.snapshot.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
+			return Work{Kind: WorkRestart, Reason: "a restart was requested"}
 		}
 	}
 	return Work{}
@@ -344,13 +346,13 @@ func (p planner) planRestart() Work {
 
 // planMarkApplied plans to mark the desired state as applied once it needs no further work.
 func (p planner) planMarkApplied() Work {
-	c, d := p.s.Catalog.Value, p.s.Desired.Value
+	c, d := p.snapshot.Catalog.Value, p.snapshot.Desired.Value
 	if c.Latest == "" || c.ObservedGeneration >= d.Generation {
 		return Work{}
 	}
-	latest := p.s.Revision(c.Latest)
-	met := latest.Exists() && p.s.matchesDesired(latest.Value)
-	if failed := p.s.failedGeneration(); failed > 0 {
+	latest := p.snapshot.Revision(c.Latest)
+	met := latest.Exists() && p.snapshot.matchesDesired(latest.Value)
+	if failed := p.snapshot.failedGeneration(); failed > 0 {
 		met = d.Generation > failed // later edits apply to the serving revision
 	}
 	if !met || p.hasUnfinishedSaga() {
@@ -361,5 +363,5 @@ func (p planner) planMarkApplied() Work {
 
 // hasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
 func (p planner) hasUnfinishedSaga() bool {
-	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
 }

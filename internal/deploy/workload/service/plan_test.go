@@ -56,8 +56,8 @@ func steadySnapshot() *Snapshot {
 	return s
 }
 
-func healthyWorld(s *Snapshot) *World {
-	w := &World{
+func healthyCluster(s *Snapshot) *ClusterState {
+	w := &ClusterState{
 		Hosts:     map[string]fleet.HostState{"a": {Host: fleet.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: fleet.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
 		Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{}, Expired: map[string]bool{}, Load: map[string]int{},
 		Gateways: []KnownGateway{gatewayAt("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
@@ -75,7 +75,7 @@ func healthyWorld(s *Snapshot) *World {
 }
 
 // setRevisionUID sets the UID of the first revision, its instance and its route.
-func setRevisionUID(s *Snapshot, w *World, uid string) {
+func setRevisionUID(s *Snapshot, w *ClusterState, uid string) {
 	w.Instances["s-00001.0"][0].RevisionUID, w.ByService["s"][0].RevisionUID = uid, uid
 	s.Revisions[0].Value.UID = uid
 	s.Routes.Value.Current = s.AppliedRoute()
@@ -111,96 +111,96 @@ func desireSecond(s *Snapshot) {
 
 func TestPlan_ChoosesNextWork(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit     func(s *Snapshot, w *World)
+		edit     func(s *Snapshot, w *ClusterState)
 		kind     string
 		revision string
 		needs    string
 	}{
-		"nothing": {edit: func(*Snapshot, *World) {}},
-		"a new service": {edit: func(s *Snapshot, w *World) {
+		"nothing": {edit: func(*Snapshot, *ClusterState) {}},
+		"a new service": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
 			w.ByService = nil
 		}, kind: WorkDeploy, revision: "s-00001"},
-		"recreated service with old instances still running": {edit: func(s *Snapshot, w *World) {
+		"recreated service with old instances still running": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
 			w.ByService = map[string][]fleet.Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
 		}, kind: WorkDeploy, revision: "s-00008"},
-		"another template": {edit: func(s *Snapshot, _ *World) { desireSecond(s) }, kind: WorkDeploy, revision: "s-00002"},
-		"forced deploy of the same template": {edit: func(s *Snapshot, _ *World) {
+		"another template": {edit: func(s *Snapshot, _ *ClusterState) { desireSecond(s) }, kind: WorkDeploy, revision: "s-00002"},
+		"forced deploy of the same template": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Desired.Value.Generation, s.Desired.Value.Force = 2, "x"
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"a deploy in flight": {edit: func(s *Snapshot, _ *World) {
+		"a deploy in flight": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionPending, saga.Running)
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"unfinished deploy of a serving revision is resumed": {edit: func(s *Snapshot, _ *World) {
+		"unfinished deploy of a serving revision is resumed": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionServing, saga.Running)
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"deploy in backoff": {edit: func(s *Snapshot, _ *World) {
+		"deploy in backoff": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}},
-		"deploy due for retry": {edit: func(s *Snapshot, w *World) {
+		"deploy due for retry": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 			w.RetryDue = func(saga.Record) bool { return true }
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"deploy in backoff is requested again": {edit: func(s *Snapshot, _ *World) {
+		"deploy in backoff is requested again": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.Generation = 3
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"unrelated change does not end backoff": {edit: func(s *Snapshot, _ *World) {
+		"unrelated change does not end backoff": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.Generation, s.Desired.Value.RequestedGeneration = 3, 2
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkAdopt, revision: "s-00002"},
-		"obsolete deploy in backoff is canceled": {edit: func(s *Snapshot, _ *World) {
+		"obsolete deploy in backoff is canceled": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Desired.Value.Generation = 3
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"aborted deploy is not retried": {edit: func(s *Snapshot, w *World) {
+		"aborted deploy is not retried": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.AbortedGeneration = 2
 			addSecondRevision(s, RevisionFailed, saga.Failed)
 		}, kind: WorkCollect, revision: "s-00002"},
-		"failed deploy is requested again": {edit: func(s *Snapshot, w *World) {
+		"failed deploy is requested again": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Failed)
 		}, kind: WorkDeploy, revision: "s-00003"},
-		"deploy aborted during backoff": {edit: func(s *Snapshot, w *World) {
+		"deploy aborted during backoff": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.Generation, s.Desired.Value.AbortedGeneration = 3, 2
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"paused deploy": {edit: func(s *Snapshot, w *World) {
+		"paused deploy": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.Generation, s.Desired.Value.Paused = 3, true
 			addSecondRevision(s, RevisionPending, saga.Running)
 			s.Sagas[0].Value.Steps = []saga.Step{{Name: "queue", State: "done"}, {Name: "ready"}}
 		}},
-		"paused deploy is finalized once published": {edit: func(s *Snapshot, w *World) {
+		"paused deploy is finalized once published": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			s.Desired.Value.Generation, s.Desired.Value.Paused = 3, true
 			addSecondRevision(s, RevisionPending, saga.Running)
 			s.Sagas[0].Value.Steps = []saga.Step{{Name: "routes", State: "done"}, {Name: "finalize"}}
 		}, kind: WorkDeploy, revision: "s-00002"},
-		"rollback reuses the pinned revision": {edit: func(s *Snapshot, _ *World) {
+		"rollback reuses the pinned revision": {edit: func(s *Snapshot, _ *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Latest = "s-00002"
 			s.Catalog.Value.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 100, Group: "s-00002"}}
 			s.Desired.Value.Generation, s.Desired.Value.Traffic = 3, []Target{{Revision: "s-00001", Percent: 100}}
 		}, kind: WorkTraffic},
-		"warm revision is not collected": {edit: func(s *Snapshot, w *World) {
+		"warm revision is not collected": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 		}},
-		"serving instance crashed": {edit: func(_ *Snapshot, w *World) {
+		"serving instance crashed": {edit: func(_ *Snapshot, w *ClusterState) {
 			w.ByService["s"][0].Restarts, w.Instances["s-00001.0"][0].Restarts = 1, 1
 		}, kind: WorkRecordExits, revision: "s-00001"},
-		"exit in an older restart generation or on another host": {edit: func(_ *Snapshot, w *World) {
+		"exit in an older restart generation or on another host": {edit: func(_ *Snapshot, w *ClusterState) {
 			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
 				fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: fleet.InstanceLive})
 			w.Instances["s-00001.0"][0].RestartGeneration = 1
@@ -209,124 +209,124 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			w.ByService["s"] = w.Instances["s-00001.0"][:1:1]
 			w.ByService["s"] = append(w.ByService["s"], w.Instances["s-00001.0"][2])
 		}},
-		"warm revision has a missing slot": {edit: func(s *Snapshot, w *World) {
+		"warm revision has a missing slot": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 		}, kind: WorkRepairSlots, revision: "s-00002"},
-		"warm revision's host is lost": {edit: func(s *Snapshot, w *World) {
+		"warm revision's host is lost": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.Expired["b"], w.Hosts["b"] = true, fleet.HostState{}
 		}, kind: WorkMoveWarm, revision: "s-00002"},
-		"rollback window expired": {edit: func(s *Snapshot, w *World) {
+		"rollback window expired": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.WarmExpired = func(string) bool { return true }
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 		}, kind: WorkExpireWarm, revision: "s-00002"},
-		"deploying A, B, A creates a third revision": {edit: func(s *Snapshot, _ *World) {
+		"deploying A, B, A creates a third revision": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Desired.Value.Generation = 3
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Latest = "s-00002"
 		}, kind: WorkDeploy, revision: "s-00003"},
-		"failed undo blocks other work": {edit: func(s *Snapshot, _ *World) {
+		"failed undo blocks other work": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionPending, saga.Compensating)
 			s.Sagas[0].Value.RetryAt, s.Sagas[0].Value.Effects = time.Unix(1, 0), map[string]string{"undo": "gateways are unreachable"}
 			s.Desired.Value.Instances = 5
 		}, kind: WorkNeedsOperator, needs: "gateways are unreachable"},
-		"deletion preempts a running deploy": {edit: func(s *Snapshot, _ *World) {
+		"deletion preempts a running deploy": {edit: func(s *Snapshot, _ *ClusterState) {
 			addSecondRevision(s, RevisionPending, saga.Running)
 			s.Desired.Value.Generation, s.Desired.Value.Deleted = 3, true
 		}, kind: WorkDelete},
-		"other host names":            {edit: func(s *Snapshot, _ *World) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
-		"more instances":              {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
-		"lost host":                   {edit: func(s *Snapshot, w *World) { w.Expired["a"] = true }, kind: WorkScale},
-		"a restart":                   {edit: func(s *Snapshot, _ *World) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
-		"generation needs no changes": {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Generation = 2 }, kind: WorkMarkApplied},
-		"traffic to an unknown revision": {edit: func(s *Snapshot, _ *World) {
+		"other host names":            {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
+		"more instances":              {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
+		"lost host":                   {edit: func(s *Snapshot, w *ClusterState) { w.Expired["a"] = true }, kind: WorkScale},
+		"a restart":                   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
+		"generation needs no changes": {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Generation = 2 }, kind: WorkMarkApplied},
+		"traffic to an unknown revision": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 		}, kind: WorkNeedsOperator, needs: "s-00007"},
-		"routes that drifted":  {edit: func(s *Snapshot, _ *World) { s.Routes.Value.Current = routeTo("s-00009") }, kind: WorkRepairRoutes},
-		"routes that vanished": {edit: func(s *Snapshot, _ *World) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
-		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *World) {
+		"routes that drifted":  {edit: func(s *Snapshot, _ *ClusterState) { s.Routes.Value.Current = routeTo("s-00009") }, kind: WorkRepairRoutes},
+		"routes that vanished": {edit: func(s *Snapshot, _ *ClusterState) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
+		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
 			w.Instances["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
 			s.Routes.Value.Current = routeTo("s-00002")
 		}, kind: WorkNeedsOperator, needs: "were left unchanged"},
-		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *World) {
+		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			w.Instances["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
 			delete(w.Instances, "s-00001.0")
 			delete(w.Hosts, "a")
 			s.Routes.Value.Current = routeTo("s-00002")
 		}},
-		"drifted routes before any host reports": {edit: func(s *Snapshot, w *World) {
+		"drifted routes before any host reports": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			clear(w.Instances)
 			clear(w.Hosts)
 			s.Routes.Value.Current = routeTo("s-00002")
 			s.Catalog.Value.NeedsOperator = "existing alert" // must be preserved
 		}, needs: "existing alert"},
-		"drifted routes with all hosts lost": {edit: func(s *Snapshot, w *World) {
+		"drifted routes with all hosts lost": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			clear(w.Instances)
 			clear(w.Hosts)
 			w.Expired = map[string]bool{"a": true, "b": true}
 			s.Routes.Value.Current = routeTo("s-00002")
 		}, kind: WorkRepairRoutes},
-		"operator alert is cleared": {edit: func(s *Snapshot, w *World) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeedsOperator},
-		"operator alert is recorded once": {edit: func(s *Snapshot, w *World) {
+		"operator alert is cleared": {edit: func(s *Snapshot, w *ClusterState) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeedsOperator},
+		"operator alert is recorded once": {edit: func(s *Snapshot, w *ClusterState) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 			s.Catalog.Value.NeedsOperator = "cannot send traffic to revision s-00007: it does not exist"
 		}, needs: "s-00007"},
-		"missing slot": {edit: func(s *Snapshot, w *World) { delete(w.Instances, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
-		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *World) {
+		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Instances, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
+		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *ClusterState) {
 			delete(w.Instances, "s-00001.0")
 			w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Connected: true}
 		}},
-		"unreferenced revision": {edit: func(s *Snapshot, _ *World) { addSecondRevision(s, RevisionServing, saga.Done) }, kind: WorkCollect, revision: "s-00002"},
-		"large collection backlog precedes a deploy": {edit: func(s *Snapshot, _ *World) {
+		"unreferenced revision": {edit: func(s *Snapshot, _ *ClusterState) { addSecondRevision(s, RevisionServing, saga.Done) }, kind: WorkCollect, revision: "s-00002"},
+		"large collection backlog precedes a deploy": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addUnreferenced(s, 11)
 		}, kind: WorkCollect, revision: "s-00101"},
-		"small collection backlog follows a deploy": {edit: func(s *Snapshot, _ *World) {
+		"small collection backlog follows a deploy": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addUnreferenced(s, 10)
 		}, kind: WorkDeploy, revision: "s-00111"},
-		"traffic change precedes collection": {edit: func(s *Snapshot, _ *World) {
+		"traffic change precedes collection": {edit: func(s *Snapshot, _ *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			addUnreferenced(s, 20)
 			s.Desired.Value.Generation, s.Desired.Value.Traffic = 2, []Target{{Revision: "s-00002", Percent: 100}}
 		}, kind: WorkTraffic},
-		"unreferenced revision in its grace period": {edit: func(s *Snapshot, w *World) {
+		"unreferenced revision in its grace period": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			w.UnusedDuration = func(string) time.Duration { return 9 * time.Second }
 		}},
-		"old revision still routable": {edit: func(s *Snapshot, w *World) {
+		"old revision still routable": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 8, 7)}
 		}},
-		"old revision no longer routable": {edit: func(s *Snapshot, w *World) {
+		"old revision no longer routable": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: routeTo("s-00002")}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 8), gatewayAt("g2", 9, 8)}
 		}, kind: WorkCollect, revision: "s-00002"},
-		"a superseded attempt": {edit: func(s *Snapshot, _ *World) { addSecondRevision(s, RevisionFailed, saga.Superseded) }, kind: WorkCollect, revision: "s-00002"},
-		"desired revision is not collected": {edit: func(s *Snapshot, _ *World) {
+		"a superseded attempt": {edit: func(s *Snapshot, _ *ClusterState) { addSecondRevision(s, RevisionFailed, saga.Superseded) }, kind: WorkCollect, revision: "s-00002"},
+		"desired revision is not collected": {edit: func(s *Snapshot, _ *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionFailed, saga.Waiting)
 		}},
-		"unassigned instance": {edit: func(s *Snapshot, w *World) {
+		"unassigned instance": {edit: func(s *Snapshot, w *ClusterState) {
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: fleet.InstanceLive})
 		}, kind: WorkStopStrays},
-		"instance with an old revision UID": {edit: func(s *Snapshot, w *World) {
+		"instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
 		}, kind: WorkStopStrays},
-		"routable instance with an old revision UID": {edit: func(s *Snapshot, w *World) {
+		"routable instance with an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: fleet.InstanceLive})
 			old := routeTo("s-00001")
@@ -334,34 +334,34 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
 			w.Gateways = []KnownGateway{gatewayAt("g1", 8, 7)}
 		}},
-		"a process with the revision's UID": {edit: func(s *Snapshot, w *World) { setRevisionUID(s, w, "new") }},
-		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *World) {
+		"a process with the revision's UID": {edit: func(s *Snapshot, w *ClusterState) { setRevisionUID(s, w, "new") }},
+		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
 			w.Instances["s-00001.0"][0].RevisionUID = "old"
 		}, kind: WorkRepairSlots, revision: "s-00001"},
-		"routes without a revision UID": {edit: func(s *Snapshot, w *World) {
+		"routes without a revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			old := s.Routes.Value.Current
 			setRevisionUID(s, w, "new")
 			s.Routes.Value.Current = old
 		}, kind: WorkRepairRoutes},
-		"unknown revision that a gateway may route to": {edit: func(s *Snapshot, w *World) {
+		"unknown revision that a gateway may route to": {edit: func(s *Snapshot, w *ClusterState) {
 			w.ByService["s"] = append(w.ByService["s"], fleet.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: fleet.InstanceLive})
 			w.Gateways = []KnownGateway{gatewayAt("g1", 200, 200)}
 		}},
-		"unused host name claim": {edit: func(s *Snapshot, _ *World) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
-		"an unreadable saga": {edit: func(s *Snapshot, _ *World) {
+		"unused host name claim": {edit: func(s *Snapshot, _ *ClusterState) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkReleaseHostNames},
+		"an unreadable saga": {edit: func(s *Snapshot, _ *ClusterState) {
 			s.Corrupt = []CorruptRecord{{Kind: KindSaga, Name: "s.deploy.x.y", Problem: "bad"}}
 			desireSecond(s)
 		}, kind: WorkNeedsOperator, needs: "s.deploy.x.y"},
-		"saga from a newer version": {edit: func(s *Snapshot, w *World) {
+		"saga from a newer version": {edit: func(s *Snapshot, w *ClusterState) {
 			desireSecond(s)
 			addSecondRevision(s, RevisionPending, saga.Running)
 			w.CannotResumeReason = func(saga.Record) string { return "version 9" }
 		}, kind: WorkNeedsOperator, needs: "version 9"},
-		"route deletion persisted by all gateways": {edit: func(s *Snapshot, _ *World) {
+		"route deletion persisted by all gateways": {edit: func(s *Snapshot, _ *ClusterState) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 		}, kind: WorkDropRoutes},
-		"route deletion not persisted by one gateway": {edit: func(s *Snapshot, w *World) {
+		"route deletion not persisted by one gateway": {edit: func(s *Snapshot, w *ClusterState) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Current: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 			w.Gateways = append(w.Gateways, gatewayAt("g2", 8, 7))
 			w.ByService = nil
@@ -369,7 +369,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := steadySnapshot()
-			w := healthyWorld(s)
+			w := healthyCluster(s)
 			c.edit(s, w)
 			got := Plan(s, w)
 			if got.Kind != c.kind || c.revision != "" && got.Revision != c.revision || !strings.Contains(got.NeedsOperator, c.needs) || c.needs == "" && got.NeedsOperator != "" {
@@ -426,8 +426,8 @@ func TestReachability_CoversAllGatewayTables(t *testing.T) {
 		gateways := make([]truth, rapid.IntRange(1, 3).Draw(t, "gateways"))
 		s := &Snapshot{Service: "s"}
 		sequence := uint64(0)
-		world := func() *World {
-			w := &World{Incarnation: "i", Sequence: sequence + 2}
+		world := func() *ClusterState {
+			w := &ClusterState{Incarnation: "i", Sequence: sequence + 2}
 			for k, g := range gateways {
 				m := gatewayAt(fmt.Sprintf("g%d", k), 0, 0)
 				if g.serves > 0 {
@@ -485,7 +485,7 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 		"another incarnation":        {Gateway: Gateway{Name: "g", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
 		"counter ahead of the store": {Gateway: Gateway{Name: "g", Persisted: versionAt(1, 101), Serving: versionAt(1, 8)}},
 	} {
-		if _, reached := s.Reachability(&World{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
+		if _, reached := s.Reachability(&ClusterState{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).MayRouteToRevision("s-00077"); !reached {
 			t.Errorf("%s: the revision is reported unreachable", name)
 		}
 	}
@@ -493,7 +493,7 @@ func TestReachability_UnknownTableReachesEverything(t *testing.T) {
 
 func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &World{Hosts: map[string]fleet.HostState{}, Load: map[string]int{}}
+		w := &ClusterState{Hosts: map[string]fleet.HostState{}, Load: map[string]int{}}
 		for i := range rapid.IntRange(1, 6).Draw(t, "hosts") {
 			name := fmt.Sprintf("h%d", i)
 			w.Hosts[name] = fleet.HostState{Host: fleet.Host{Name: name, Zone: fmt.Sprintf("z%d", rapid.IntRange(0, 2).Draw(t, "zone"))}, Connected: i == 0 || rapid.Bool().Draw(t, "connected")}
@@ -537,7 +537,7 @@ func TestPlacement_SpreadsAcrossZonesThenHosts(t *testing.T) {
 			t.Fatalf("Shrink: %+v", less)
 		}
 	})
-	if _, err := (Revision{Name: "r"}).Grow(1, &World{}); err == nil {
+	if _, err := (Revision{Name: "r"}).Grow(1, &ClusterState{}); err == nil {
 		t.Error("placed without a host")
 	}
 }
@@ -580,7 +580,7 @@ func TestExcess_SelectsOldestRecords(t *testing.T) {
 	if len(e.Revisions) != 10 || e.Revisions[0].Value.Number != 2 || len(e.Sagas) != 10 || e.Sagas[0].Value.ID != "s.collect.x.29" {
 		t.Errorf("%d revisions, %d sagas: %+v", len(e.Revisions), len(e.Sagas), e.Sagas)
 	}
-	if Plan(s, healthyWorld(s)).Kind != WorkTrimHistory {
+	if Plan(s, healthyCluster(s)).Kind != WorkTrimHistory {
 		t.Error("Plan did not return WorkTrimHistory")
 	}
 }

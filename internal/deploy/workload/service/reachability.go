@@ -54,19 +54,19 @@ func (g KnownGateway) HasOrphanedRoute(service string) bool {
 func (g KnownGateway) drifted() bool { return g.State != nil && g.State.Drifted }
 
 // HasUnknownTable reports whether the gateway has a route table that the store never published.
-func (g KnownGateway) HasUnknownTable(w *World) bool {
-	_, unknown := g.oldestTable(w.Incarnation, w.Sequence)
+func (g KnownGateway) HasUnknownTable(cs *ClusterState) bool {
+	_, unknown := g.oldestTable(cs.Incarnation, cs.Sequence)
 	return unknown
 }
 
 // oldestTableFor returns the version counter of the oldest route table that the gateway may use for
 // the service. It is zero (any table) if the gateway rejected the service's route. unknown is true if
 // the store has no record of the gateway's routes.
-func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, unknown bool) {
+func (g KnownGateway) oldestTableFor(service string, cs *ClusterState) (counter uint64, unknown bool) {
 	if g.drifted() {
 		return 0, true
 	}
-	counter, unknown = g.oldestTable(w.Incarnation, w.Sequence)
+	counter, unknown = g.oldestTable(cs.Incarnation, cs.Sequence)
 	if g.State != nil && g.State.Rejected[service] != "" {
 		return 0, unknown || g.HasOrphanedRoute(service)
 	}
@@ -78,7 +78,8 @@ func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, 
 type Reachability struct {
 	// All is true if a gateway's routes are unknown, so every revision counts as reachable.
 	All bool
-	// gatewayByRevision names a gateway that may route to each revision; "" means the current routes.
+	// gatewayByRevision names a gateway that may route to each revision. The name is "" if the revision
+	// is in the latest published route.
 	gatewayByRevision map[string]string
 	splits            []routetable.Split // traffic splits of all routes that may be in use
 	// unknownGateway is the gateway that caused All to be set.
@@ -95,7 +96,7 @@ func (r Reachability) StaleCallers(revision string) routing.StaleCallers {
 }
 
 // MayRouteToRevision reports whether a gateway may still route to the revision, and why.
-func (r Reachability) MayRouteToRevision(name string) (reason string, reached bool) {
+func (r Reachability) MayRouteToRevision(name string) (reason string, mayRoute bool) {
 	if r.All {
 		return fmt.Sprintf("gateway %s has routes that are not in the store", r.unknownGateway), true
 	}
@@ -111,10 +112,10 @@ func (r Reachability) MayRouteToRevision(name string) (reason string, reached bo
 
 // MayRouteToProcess reports whether a gateway may still route to process i, and why. It ignores routes to a
 // revision with the same name but a different UID.
-func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, reached bool) {
-	reason, reached = r.MayRouteToRevision(i.Revision)
-	if r.All || !reached {
-		return reason, reached
+func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, mayRoute bool) {
+	reason, mayRoute = r.MayRouteToRevision(i.Revision)
+	if r.All || !mayRoute {
+		return reason, mayRoute
 	}
 	routesToProcess := func(s routetable.Split) bool {
 		return s.Allows(i.Revision, i.RevisionUID) || !slices.Contains(s.Allowed, i.Revision) && s.Revision == i.Revision
@@ -128,41 +129,41 @@ func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, reache
 // Reachability determines which revisions may still receive requests. It considers the current
 // routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
 // may include too many revisions, because acknowledgements lag.
-func (s *Snapshot) Reachability(w *World) Reachability {
-	reach := Reachability{gatewayByRevision: map[string]string{}, callers: routeHistory{s, w}.staleCallersFunc()}
-	reach.addGatewayRoute(s.Routes.Value.Current, "")
+func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
+	reach := Reachability{gatewayByRevision: map[string]string{}, callers: cachedRouteFinder{s, cs}.staleCallersFunc()}
+	reach.addRoute(s.Routes.Value.Current, "")
 	if r, known := s.FallbackRoute(); known {
-		reach.addGatewayRoute(r, "")
+		reach.addRoute(r, "")
 	}
 	if s.Routes.Value.Withheld {
-		reach.addGatewayRoute(routeHistory{s, w}.guessCachedRoute(), "")
+		reach.addRoute(cachedRouteFinder{s, cs}.guessCachedRoute(), "")
 	}
-	for _, g := range w.Gateways {
-		floor, unknown := g.oldestTableFor(s.Service, w)
+	for _, g := range cs.Gateways {
+		floor, unknown := g.oldestTableFor(s.Service, cs)
 		if unknown {
-			return Reachability{All: true, unknownGateway: g.Name, callers: routeHistory{s, w}.staleCallersFunc()}
+			return Reachability{All: true, unknownGateway: g.Name, callers: cachedRouteFinder{s, cs}.staleCallersFunc()}
 		}
-		for _, p := range (routeHistory{s, w}).routesSince(floor) {
-			reach.addGatewayRoute(p, g.Name)
+		for _, p := range (cachedRouteFinder{s, cs}).routesSince(floor) {
+			reach.addRoute(p, g.Name)
 		}
 	}
 	return reach
 }
 
-// routeHistory determines which earlier routes gateways and clients may still use.
-type routeHistory struct {
-	s *Snapshot
-	w *World
+// cachedRouteFinder determines which earlier routes gateways and clients may still use.
+type cachedRouteFinder struct {
+	snapshot *Snapshot
+	cluster  *ClusterState
 }
 
 // staleCallersFunc returns a lookup for the clients that may still use a revision's instances.
-func (h routeHistory) staleCallersFunc() func(string) routing.StaleCallers {
-	if h.w.StaleCallers == nil {
+func (h cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers {
+	if h.cluster.StaleCallers == nil {
 		return nil
 	}
 	return func(revision string) routing.StaleCallers {
 		var ids []string
-		for _, i := range h.w.ByService[h.s.Service] {
+		for _, i := range h.cluster.ByService[h.snapshot.Service] {
 			if i.Revision == revision && i.State != fleet.InstanceExited {
 				ids = append(ids, i.ID)
 			}
@@ -170,12 +171,13 @@ func (h routeHistory) staleCallersFunc() func(string) routing.StaleCallers {
 		if len(ids) == 0 {
 			return routing.StaleCallers{}
 		}
-		return h.w.StaleCallers(h.s.Service, ids)
+		return h.cluster.StaleCallers(h.snapshot.Service, ids)
 	}
 }
 
-// addGatewayRoute marks the route's revisions as reachable through gateway, which is "" for current routes.
-func (r *Reachability) addGatewayRoute(route routetable.Route, gateway string) {
+// addRoute records that the route's revisions may still receive requests. gateway names the
+// gateway that may have cached the route. Pass "" for the service's latest published route.
+func (r *Reachability) addRoute(route routetable.Route, gateway string) {
 	if route.Deleted {
 		return
 	}
@@ -193,10 +195,10 @@ func (r *Reachability) addGatewayRoute(route routetable.Route, gateway string) {
 }
 
 // routesSince returns the former routes that appear in route tables of minVersion or later.
-func (h routeHistory) routesSince(minVersion uint64) []routetable.Route {
+func (h cachedRouteFinder) routesSince(minVersion uint64) []routetable.Route {
 	var out []routetable.Route
-	ended := h.s.Routes.Version // the sequence at which the route was replaced
-	for _, p := range h.s.Routes.Value.Earlier {
+	ended := h.snapshot.Routes.Version // the sequence at which the route was replaced
+	for _, p := range h.snapshot.Routes.Value.Earlier {
 		if ended <= minVersion {
 			break
 		}
@@ -206,48 +208,48 @@ func (h routeHistory) routesSince(minVersion uint64) []routetable.Route {
 	return out
 }
 
-// NextRoutesRecord builds the record that publishes route once it is stored. The record also lists
-// the route being replaced, and older ones that a gateway may still use.
-func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason string, w *World) Routes {
+// NextRoutesRecord returns the service's Routes record with route as the current route. The record
+// keeps the replaced route, and older ones that gateways may still use. Store it to publish route.
+func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason string, cs *ClusterState) Routes {
 	route.Sequence = 0
 	next := Routes{Service: s.Service, Current: route, Saga: sagaID, Reason: reason}
 	if !s.Routes.Exists() {
-		next.Earlier = routeHistory{s, w}.worstCaseRoutes()
+		next.Earlier = cachedRouteFinder{s, cs}.worstCaseRoutes()
 		return next
 	}
 	current := PublishedRoute{Sequence: s.Routes.Version, Route: s.Routes.Value.Current}
 	if s.Routes.Value.Withheld {
-		current.Route = routeHistory{s, w}.guessCachedRoute()
+		current.Route = cachedRouteFinder{s, cs}.guessCachedRoute()
 		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
 	}
-	next.Earlier = append([]PublishedRoute{current}, routeHistory{s, w}.formerRoutesInUse()...)
+	next.Earlier = append([]PublishedRoute{current}, cachedRouteFinder{s, cs}.formerRoutesInUse()...)
 	return next
 }
 
 // formerRoutesInUse returns the service's previously published routes that a gateway may still use.
-func (h routeHistory) formerRoutesInUse() []PublishedRoute {
+func (h cachedRouteFinder) formerRoutesInUse() []PublishedRoute {
 	n := 0
-	for _, g := range h.w.Gateways {
-		floor, _ := g.oldestTableFor(h.s.Service, h.w) // zero if unknown
+	for _, g := range h.cluster.Gateways {
+		floor, _ := g.oldestTableFor(h.snapshot.Service, h.cluster) // zero if unknown
 		n = max(n, len(h.routesSince(floor)))
 	}
-	return slices.Clone(h.s.Routes.Value.Earlier[:n])
+	return slices.Clone(h.snapshot.Routes.Value.Earlier[:n])
 }
 
 // worstCaseRoutes returns the route history to assume if the routes record is missing or corrupt. In
 // it, gateways may route to any revision that is not retired.
-func (h routeHistory) worstCaseRoutes() []PublishedRoute {
+func (h cachedRouteFinder) worstCaseRoutes() []PublishedRoute {
 	var plan routetable.Route
-	for _, r := range h.s.Revisions {
+	for _, r := range h.snapshot.Revisions {
 		if r.Value.State == RevisionRetired {
 			continue
 		}
 		plan.Splits = append(plan.Splits, routetable.Split{Revision: r.Value.Name, Group: r.Value.RequestGroup(), Allowed: []string{r.Value.Name}})
 	}
-	if !h.s.Catalog.Exists() || len(plan.Splits) == 0 || h.s.Catalog.Value.Latest == "" {
+	if !h.snapshot.Catalog.Exists() || len(plan.Splits) == 0 || h.snapshot.Catalog.Value.Latest == "" {
 		return nil
 	}
-	plan.Service = h.s.Service
+	plan.Service = h.snapshot.Service
 	return []PublishedRoute{{Route: plan}}
 }
 

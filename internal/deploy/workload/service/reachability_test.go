@@ -11,7 +11,7 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 	addSecondRevision(s, RevisionServing, "")
 	old := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
 	s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
-	w := healthyWorld(s)
+	w := healthyCluster(s)
 	if _, reached := s.Reachability(w).MayRouteToRevision("s-00002"); reached {
 		t.Fatal("the old revision is reachable through an up-to-date gateway")
 	}
@@ -27,7 +27,7 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
 	s := steadySnapshot()
 	s.Routes.Value.Current = WithQueueing(s.Routes.Value.Current)
-	if _, reached := s.Reachability(healthyWorld(s)).MayRouteToRevision("s-00001"); reached {
+	if _, reached := s.Reachability(healthyCluster(s)).MayRouteToRevision("s-00001"); reached {
 		t.Error("the revision is reachable although its requests are queued")
 	}
 }

@@ -1,6 +1,6 @@
 // Package service defines the records of a deployed service and the rules that reconcile them.
-// [Desired] is the requested state, [MayRouteToRevision] a release and its placement, [Routes] the published
-// routing, and [Catalog] the last successfully applied state. [Route] compares them to choose the next
+// [Desired] is the requested state, [Revision] a release and its placement, [Routes] the published
+// routing, and [Catalog] the last successfully applied state. [Plan] compares them to choose the next
 // action. The package uses no clock, I/O or goroutines.
 package service
 

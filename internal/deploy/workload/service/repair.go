@@ -15,13 +15,13 @@ import (
 // planRepairRoutes plans to restore the last applied route if the published one differs. It alerts
 // the operator instead when that would replace a working route with one that has no live instances.
 func (p planner) planRepairRoutes() Work {
-	want, published := p.s.AppliedRoute(), p.s.Routes.Value.Current
+	want, published := p.snapshot.AppliedRoute(), p.snapshot.Routes.Value.Current
 	switch routeCheck(p).comparePublishedToApplied() {
 	case routesKeepPublished:
 		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
 	case routesUnknown: // change nothing until the hosts report
-		return Work{NeedsOperator: p.s.Catalog.Value.NeedsOperator}
-	case routesDiffer:
+		return Work{NeedsOperator: p.snapshot.Catalog.Value.NeedsOperator}
+	case routesRepublish:
 		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)", RouteText(published), RouteText(want))}
 	}
 	return Work{}
@@ -31,28 +31,28 @@ func (p planner) planRepairRoutes() Work {
 type routeComparison int
 
 const (
-	routesAgree         routeComparison = iota
-	routesKeepPublished                 // mismatch; only the published routes can serve
-	routesUnknown                       // mismatch; not yet known which can serve
-	routesDiffer                        // mismatch; republish the rollout's routes
+	routesAgree         routeComparison = iota // the published route matches the last applied one
+	routesKeepPublished                        // they differ, and only the published route has live instances
+	routesUnknown                              // they differ, and hosts have yet to report which has live instances
+	routesRepublish                            // they differ, and the last applied route must be republished
 )
 
 // routeCheck compares the published routes with the last applied state and the live instances.
 type routeCheck struct {
-	s *Snapshot
-	w *World
+	snapshot *Snapshot
+	cluster  *ClusterState
 }
 
 func (c routeCheck) comparePublishedToApplied() routeComparison {
-	if !c.s.Catalog.Exists() {
+	if !c.snapshot.Catalog.Exists() {
 		return routesAgree
 	}
-	want := c.s.AppliedRoute()
-	published := c.s.Routes.Value.Current
-	if c.s.Routes.Exists() && routetable.SameRouting(published, want) {
+	want := c.snapshot.AppliedRoute()
+	published := c.snapshot.Routes.Value.Current
+	if c.snapshot.Routes.Exists() && routetable.SameRouting(published, want) {
 		return routesAgree
 	}
-	if len(want.Splits) == 0 && (!c.s.Routes.Exists() || len(published.Splits) == 0) && !c.s.routesCorrupt() {
+	if len(want.Splits) == 0 && (!c.snapshot.Routes.Exists() || len(published.Splits) == 0) && !c.snapshot.routesCorrupt() {
 		return routesAgree // never deployed
 	}
 	switch canServe := c.canServe(want); {
@@ -61,15 +61,15 @@ func (c routeCheck) comparePublishedToApplied() routeComparison {
 	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
 		return routesUnknown
 	}
-	if c.s.Routes.Exists() && routetable.SameRouting(published, c.s.RepairedRoutes(c.w)) {
+	if c.snapshot.Routes.Exists() && routetable.SameRouting(published, c.snapshot.RepairedRoutes(c.cluster)) {
 		return routesAgree // requests are queued until an instance is live
 	}
-	return routesDiffer
+	return routesRepublish
 }
 
-// RoutesUnverified reports whether the stored routes may be corrupt. That is the case if they differ
-// from the last applied routes for no known reason and have not been repaired yet.
-func (s *Snapshot) RoutesUnverified(w *World) bool {
+// RoutesMayBeCorrupt reports whether the stored routes differ from the last applied ones, with no
+// running saga to explain it. It is also true if they are unreadable and have no fallback.
+func (s *Snapshot) RoutesMayBeCorrupt(cs *ClusterState) bool {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
 		return false
 	}
@@ -82,15 +82,15 @@ func (s *Snapshot) RoutesUnverified(w *World) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := routeCheck{s, w}.comparePublishedToApplied()
-	return c == routesUnknown || c == routesDiffer
+	c := routeCheck{s, cs}.comparePublishedToApplied()
+	return c == routesUnknown || c == routesRepublish
 }
 
 // RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
 // revisions has no live instance.
-func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
+func (s *Snapshot) RepairedRoutes(cs *ClusterState) routetable.Route {
 	want := s.AppliedRoute()
-	if s.UnavailableRevision(want, w) != "" {
+	if s.UnavailableRevision(want, cs) != "" {
 		return WithQueueing(want)
 	}
 	return want
@@ -98,14 +98,14 @@ func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
 
 // UnavailableRevision returns a revision that r dispatches to but that has no live instance. It
 // returns "" if there is none or if no instances are desired.
-func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
+func (s *Snapshot) UnavailableRevision(r routetable.Route, cs *ClusterState) string {
 	if r.Deleted || s.Desired.Value.Instances == 0 {
 		return ""
 	}
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
 		// Instances in an unknown state may be serving, so do not queue their requests.
-		if !split.Hold && !rev.hasLiveInstance(w) && len(rev.SlotsOnPartitionedHosts(w)) == 0 && !rev.awaitingReports(w) {
+		if !split.Hold && !rev.hasLiveInstance(cs) && len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.awaitingReports(cs) {
 			return split.Revision
 		}
 	}
@@ -115,7 +115,7 @@ func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
 // routeMismatchMessage tells the operator that the published route was kept because the last applied
 // one has no live instances, and what to do about it.
 func (p planner) routeMismatchMessage(published, applied routetable.Route) string {
-	move := "fairlead traffic " + p.s.Service
+	move := "fairlead traffic " + p.snapshot.Service
 	for _, split := range published.Splits {
 		if split.Percent > 0 {
 			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
@@ -128,24 +128,24 @@ func (p planner) routeMismatchMessage(published, applied routetable.Route) strin
 // awaitingReports reports whether a host that route r relies on has yet to list its instances.
 func (c routeCheck) awaitingReports(r routetable.Route) bool {
 	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
-		return split.Percent > 0 && c.s.Revision(split.Revision).Value.awaitingReports(c.w)
+		return split.Percent > 0 && c.snapshot.Revision(split.Revision).Value.awaitingReports(c.cluster)
 	})
 }
 
 // awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
 // leader. It ignores hosts that have been unreachable long enough to count as lost.
-func (r Revision) awaitingReports(w *World) bool {
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !w.Hosts[s.Host].Reported && !w.Expired[s.Host] })
+func (r Revision) awaitingReports(cs *ClusterState) bool {
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !cs.Hosts[s.Host].Reported && !cs.Expired[s.Host] })
 }
 
 // planRejectedRoute raises an alert if a gateway rejected the route. Republishing would not help.
 func (p planner) planRejectedRoute() Work {
-	for _, g := range p.w.Gateways {
-		if g.State == nil || g.State.Rejected[p.s.Service] == "" || g.HasOrphanedRoute(p.s.Service) {
+	for _, g := range p.cluster.Gateways {
+		if g.State == nil || g.State.Rejected[p.snapshot.Service] == "" || g.HasOrphanedRoute(p.snapshot.Service) {
 			continue
 		}
 		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: %s; fix the error and deploy again",
-			g.Name, RouteText(p.s.Routes.Value.Current), g.State.Rejected[p.s.Service])}
+			g.Name, RouteText(p.snapshot.Routes.Value.Current), g.State.Rejected[p.snapshot.Service])}
 	}
 	return Work{}
 }
@@ -190,16 +190,16 @@ func (c routeCheck) canServe(r routetable.Route) bool {
 		if split.Percent == 0 {
 			continue
 		}
-		if live = c.s.Revision(split.Revision).Value.hasLiveInstance(c.w); !live {
+		if live = c.snapshot.Revision(split.Revision).Value.hasLiveInstance(c.cluster); !live {
 			return false
 		}
 	}
 	return live
 }
 
-func (r Revision) hasLiveInstance(w *World) bool {
+func (r Revision) hasLiveInstance(cs *ClusterState) bool {
 	for _, slot := range r.Slots {
-		if slices.ContainsFunc(r.Processes(slot.ID, w), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) {
+		if slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) {
 			return true
 		}
 	}
@@ -208,11 +208,11 @@ func (r Revision) hasLiveInstance(w *World) bool {
 
 // planRepairSlots plans to restart instances that should run but are missing on their hosts.
 func (p planner) planRepairSlots() Work {
-	for _, r := range p.s.Revisions {
-		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.mustStayStopped(r.Value) || p.s.startBlockedByRestore(r.Value, p.w) {
+	for _, r := range p.snapshot.Revisions {
+		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) || p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
-		if lost := r.Value.MissingSlots(p.w); len(lost) > 0 {
+		if lost := r.Value.MissingSlots(p.cluster); len(lost) > 0 {
 			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s does not report instance %s", lost[0].Host, lost[0].ID)}
 		}
 	}
@@ -221,10 +221,10 @@ func (p planner) planRepairSlots() Work {
 
 // MissingSlots returns the slots in which r should have an instance, but whose connected host reports
 // none. It ignores slots that are moving off draining hosts.
-func (r Revision) MissingSlots(w *World) []Slot {
-	return filter(r.SlotsStayingInPlace(w), func(slot Slot) bool {
-		h := w.Hosts[slot.Host]
-		return h.Connected && h.Reported && len(r.Processes(slot.ID, w)) == 0
+func (r Revision) MissingSlots(cs *ClusterState) []Slot {
+	return filter(r.SlotsStayingInPlace(cs), func(slot Slot) bool {
+		h := cs.Hosts[slot.Host]
+		return h.Connected && h.Reported && len(r.Processes(slot.ID, cs)) == 0
 	})
 }
 
@@ -255,26 +255,26 @@ func (p planner) planRevisionCleanup() Work {
 // pendingCleanups returns one Work per revision that has unused instances to stop, up to limit.
 func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 	var reach *Reachability
-	for _, doc := range p.s.Revisions {
+	for _, doc := range p.snapshot.Revisions {
 		if len(cleanups) == limit {
 			break
 		}
 		r := doc.Value
-		if p.s.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.hasUnfinishedSaga() && anyStoppable(r.Leaving, p.w) {
+		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
+			if !p.hasUnfinishedSaga() && anyStoppable(r.Leaving, p.cluster) {
 				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || p.s.RetentionReason(r) != "" || p.w.UnusedDuration(r.Name) < CollectAfter {
+		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < CollectAfter {
 			continue
 		}
-		if (r.State == RevisionRetired || p.s.IsFailedRelease(r.Name)) && !anyStoppable(r.Leaving, p.w) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || p.snapshot.IsFailedRelease(r.Name)) && !anyStoppable(r.Leaving, p.cluster) && len(r.Slots) == 0 {
 			continue // its hosts are disconnected
 		}
 		if reach == nil {
-			reach = new(p.s.Reachability(p.w))
+			reach = new(p.snapshot.Reachability(p.cluster))
 		}
 		if _, reached := reach.MayRouteToRevision(r.Name); reached {
 			continue
@@ -283,7 +283,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
 			limit = routing.AckGracePeriod + routing.MaxGraceExtension
 		}
-		if !callers.Empty() && p.w.UnusedDuration(r.Name) < limit {
+		if !callers.Empty() && p.cluster.UnusedDuration(r.Name) < limit {
 			continue // avoid blocking the service's worker on these clients
 		}
 		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + CollectAfter.String()})
@@ -291,9 +291,10 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 	return cleanups
 }
 
-// anyStoppable reports whether any slot can be stopped now, because its host is connected or retired.
-func anyStoppable(slots []Slot, w *World) bool {
-	return slices.ContainsFunc(slots, func(s Slot) bool { return w.Hosts[s.Host].Connected || w.IsRetired(s.Host) })
+// anyStoppable reports whether a stop can complete now for any of the slots. That requires a
+// connected host, or one that an operator has removed, whose processes are assumed to have exited.
+func anyStoppable(slots []Slot, cs *ClusterState) bool {
+	return slices.ContainsFunc(slots, func(s Slot) bool { return cs.Hosts[s.Host].Connected || cs.IsRetired(s.Host) })
 }
 
 // RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not
@@ -341,26 +342,26 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 // planStopStrays plans to stop processes that have no slot in any revision. Typically, their host was
 // disconnected when the slot was removed.
 func (p planner) planStopStrays() Work {
-	if strays := p.s.StraysToStop(p.w); len(strays) > 0 {
-		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but belongs to no revision", strays[0].Slot, strays[0].Host)}
+	if strays := p.snapshot.StraysToStop(p.cluster); len(strays) > 0 {
+		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but is no longer needed", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}
 }
 
 // StraysToStop returns the running processes that have no slot in any revision and are safe to stop.
 // A process is included only after a grace period.
-func (s *Snapshot) StraysToStop(w *World) []fleet.Instance {
+func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 	if s.Routes.Value.Withheld {
 		return nil
 	}
 	var out []fleet.Instance
 	var reach *Reachability
-	for _, i := range w.ByService[s.Service] {
-		if i.State == fleet.InstanceExited || !w.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlot(i) || w.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).gracePeriod(i) {
+	for _, i := range cs.ByService[s.Service] {
+		if i.State == fleet.InstanceExited || !cs.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlotFor(i) || cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, cs}).gracePeriod(i) {
 			continue
 		}
 		if reach == nil {
-			reach = new(s.Reachability(w))
+			reach = new(s.Reachability(cs))
 		}
 		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
 		// running while a gateway may route to it.
@@ -377,13 +378,13 @@ func SlotKey(slot, uid string) string { return slot + " " + uid }
 
 // strayFinder identifies running instances that the service's records do not account for.
 type strayFinder struct {
-	s *Snapshot
-	w *World
+	snapshot *Snapshot
+	cluster  *ClusterState
 }
 
 // planReleaseHostNames plans to free the DNS names that the service has reserved but no longer uses.
 func (p planner) planReleaseHostNames() Work {
-	if len(p.s.UnusedClaims()) == 0 {
+	if len(p.snapshot.UnusedClaims()) == 0 {
 		return Work{}
 	}
 	return Work{Kind: WorkReleaseHostNames, Reason: "unused host names can be released"}

@@ -10,17 +10,17 @@ import (
 
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
-func (s *Snapshot) UnrecordedInstances(w *World) []fleet.Instance {
-	return slices.DeleteFunc(strayFinder{s, w}.unroutedInstances(), func(i fleet.Instance) bool {
+func (s *Snapshot) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
+	return slices.DeleteFunc(strayFinder{s, cs}.unroutedInstances(), func(i fleet.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
 
 // unroutedInstances returns the running instances to which the stored routes send no requests.
 func (f strayFinder) unroutedInstances() []fleet.Instance {
-	return filter(f.w.ByService[f.s.Service], func(i fleet.Instance) bool {
-		routed := RoutesTo(f.s.Routes.Value.Current, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
-		return !routed && i.State != fleet.InstanceExited && !f.w.IsRetired(i.Host)
+	return filter(f.cluster.ByService[f.snapshot.Service], func(i fleet.Instance) bool {
+		routed := RoutesTo(f.snapshot.Routes.Value.Current, i.Revision) && f.snapshot.Revision(i.Revision).Value.HasSlotFor(i)
+		return !routed && i.State != fleet.InstanceExited && !f.cluster.IsRetired(i.Host)
 	})
 }
 
@@ -39,11 +39,11 @@ type RestoreProgress struct {
 // RestorePending reports whether routes restored from a backup must still be held back, so that
 // clients keep using their cached ones. It waits for all instances of each routed revision to be
 // ready. After the revision's ready timeout, one ready instance is enough.
-func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
+func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
 		for _, slot := range rev.Slots {
-			if slices.ContainsFunc(rev.Processes(slot.ID, w), p.Ready) {
+			if slices.ContainsFunc(rev.Processes(slot.ID, cs), p.Ready) {
 				ready++
 			}
 		}
@@ -54,7 +54,7 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 			return true // any of these hosts may run an instance that the backup does not record
 		}
 		// An exclusive revision cannot become ready until the running one has stopped.
-		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s, w}).unroutedInstances()) > 0 {
+		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s, cs}).unroutedInstances()) > 0 {
 			return true
 		}
 	}
@@ -63,9 +63,9 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
 // It includes every reported revision, so that none is stopped too early. It is never published.
-func (h routeHistory) guessCachedRoute() routetable.Route {
-	plan := routetable.Route{Service: h.s.Service}
-	for _, i := range h.w.ByService[h.s.Service] {
+func (h cachedRouteFinder) guessCachedRoute() routetable.Route {
+	plan := routetable.Route{Service: h.snapshot.Service}
+	for _, i := range h.cluster.ByService[h.snapshot.Service] {
 		if !RoutesTo(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}
@@ -74,7 +74,7 @@ func (h routeHistory) guessCachedRoute() routetable.Route {
 }
 
 // startBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
-// They wait if r is [MayRouteToRevision.Exclusive] and a revision that the backup lacks may still be running.
-func (s *Snapshot) startBlockedByRestore(r Revision, w *World) bool {
-	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(w)) > 0)
+// They wait if r is configured to run alone and a revision newer than the backup may be running.
+func (s *Snapshot) startBlockedByRestore(r Revision, cs *ClusterState) bool {
+	return r.Exclusive() && len(r.MissingSlots(cs)) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }

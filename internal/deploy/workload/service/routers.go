@@ -14,16 +14,16 @@ const roleGateway = "gateway"
 
 // Routers returns the status of everything that routes the service's requests: the gateways sorted by
 // name, then the other subscribed clients.
-func (s *Snapshot) Routers(w *World, subs routing.Subscriptions) []routing.Router {
+func (s *Snapshot) Routers(cs *ClusterState, subs routing.Subscriptions) []routing.Router {
 	views := map[string]routing.Subscription{} // by gateway
 	for _, r := range subs.Subscribers {
 		if _, known := views[r.Name]; r.Role == roleGateway && (r.Connected || !known) { // a gateway that moved to a relay also has a disconnected entry
 			views[r.Name] = r
 		}
 	}
-	out := make([]routing.Router, 0, len(w.Gateways)+len(subs.Subscribers))
-	for _, g := range w.Gateways {
-		r := routeHistory{s, w}.gatewayStatus(g)
+	out := make([]routing.Router, 0, len(cs.Gateways)+len(subs.Subscribers))
+	for _, g := range cs.Gateways {
+		r := cachedRouteFinder{s, cs}.gatewayStatus(g)
 		r.View, r.Outage = views[g.Name].Version, views[g.Name].Outage
 		out = append(out, r)
 	}
@@ -32,52 +32,52 @@ func (s *Snapshot) Routers(w *World, subs routing.Subscriptions) []routing.Route
 			continue
 		}
 		x := routing.Router{Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version, Connected: r.Connected, SinceLastSeen: r.SinceLastSeen, Outage: r.Outage, State: r.State()}
-		x.StatusText, x.StaleUntil = r.Describe()
+		x.StatusText, x.WaitCondition = r.Describe()
 		out = append(out, x)
 	}
 	return out
 }
 
-// RoutingStatus returns the service's [Snapshot.Routers] together with subscriber counts.
-func (s *Snapshot) RoutingStatus(w *World, subs routing.Subscriptions) routing.Status {
+// RoutingStatus describes how up to date the service's gateways and subscribed clients are.
+func (s *Snapshot) RoutingStatus(cs *ClusterState, subs routing.Subscriptions) routing.Status {
 	return routing.Status{
-		Service: s.Service, Published: subs.Published, Routers: s.Routers(w, subs), Callers: subs.Callers, Omitted: subs.Omitted, UnreachableRelays: subs.UnreachableRelays,
+		Service: s.Service, Published: subs.Published, Routers: s.Routers(cs, subs), Callers: subs.Callers, Omitted: subs.Omitted, UnreachableRelays: subs.UnreachableRelays,
 		Deleting: s.Desired.Value.Deleted,
 	}
 }
 
 // gatewayStatus returns g's routing status, including the old revisions that it may still route to.
-func (h routeHistory) gatewayStatus(g KnownGateway) routing.Router {
+func (h cachedRouteFinder) gatewayStatus(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
-	r.State, r.StatusText = g.syncState(h.s, h.w)
+	r.State, r.StatusText = g.syncState(h.snapshot, h.cluster)
 	r.Serving, r.Persisted = g.TableVersions()
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
-	floor, unknown := g.oldestTableFor(h.s.Service, h.w)
+	floor, unknown := g.oldestTableFor(h.snapshot.Service, h.cluster)
 	if unknown {
 		r.RoutesUnknown = true
-		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and saves the current routes, or is retired"
+		r.StaleRevisions, r.WaitCondition = []string{"anything"}, "it applies and saves the current routes, or is retired"
 		return r
 	}
 	for _, p := range h.routesSince(floor) {
 		for _, split := range p.Splits {
 			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-				if !split.Hold && !RoutesTo(h.s.Routes.Value.Current, rev) && !slices.Contains(r.MayRoute, rev) {
-					r.MayRoute = append(r.MayRoute, rev)
+				if !split.Hold && !RoutesTo(h.snapshot.Routes.Value.Current, rev) && !slices.Contains(r.StaleRevisions, rev) {
+					r.StaleRevisions = append(r.StaleRevisions, rev)
 				}
 			}
 		}
 	}
-	if len(r.MayRoute) > 0 {
-		slices.Sort(r.MayRoute)
-		r.StaleUntil = fmt.Sprintf("it applies and saves route version %d or later, or is retired", h.s.Routes.Version)
+	if len(r.StaleRevisions) > 0 {
+		slices.Sort(r.StaleRevisions)
+		r.WaitCondition = fmt.Sprintf("it applies and saves route version %d or later, or is retired", h.snapshot.Routes.Version)
 	}
 	return r
 }
 
 // syncState returns whether the gateway has the service's published routes, as a code and as text.
-func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, string) {
+func (g KnownGateway) syncState(s *Snapshot, cs *ClusterState) (routing.SyncState, string) {
 	switch serving, _ := g.TableVersions(); {
 	case g.State == nil:
 		return routing.SyncDisconnected, "not seen since the current leader was elected"
@@ -87,7 +87,7 @@ func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, strin
 		return routing.SyncRejected, "rejected the route: " + g.State.Rejected[s.Service]
 	case g.Stale():
 		return routing.SyncDisconnected, "unreachable"
-	case !serving.IsZero() && serving.Incarnation != w.Incarnation:
+	case !serving.IsZero() && serving.Incarnation != cs.Incarnation:
 		// Counters from different incarnations are not comparable.
 		return routing.SyncBehind, "serves routes from a previous control-plane database"
 	case serving.Counter < s.Routes.Version:
@@ -108,10 +108,10 @@ type StrandedCredits struct {
 
 // FindStrandedCredits returns how much of the instances' request capacity is reserved for each
 // gateway that their hosts cannot reach, sorted by gateway.
-func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, w *World) []StrandedCredits {
+func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, cs *ClusterState) []StrandedCredits {
 	byGateway, total := map[string]int{}, 0
 	for _, i := range instances {
-		if i.State != fleet.InstanceLive || !w.Hosts[i.Host].Reachable() {
+		if i.State != fleet.InstanceLive || !cs.Hosts[i.Host].Reachable() {
 			continue
 		}
 		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })
@@ -125,7 +125,7 @@ func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, w *Wo
 	}
 	var out []StrandedCredits
 	for gateway, n := range byGateway {
-		reachable := slices.ContainsFunc(w.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Reachable() })
+		reachable := slices.ContainsFunc(cs.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Reachable() })
 		out = append(out, StrandedCredits{Gateway: gateway, Credits: n, Total: total, Reachable: reachable})
 	}
 	slices.SortFunc(out, func(a, b StrandedCredits) int { return cmp.Compare(a.Gateway, b.Gateway) })
@@ -141,10 +141,10 @@ type PendingStop struct {
 }
 
 // Text describes the pending stop.
-func (w PendingStop) Text() string {
-	subject := "stopping instance " + w.Instances[0]
-	if n := len(w.Instances); n > 1 {
+func (stop PendingStop) Text() string {
+	subject := "stopping instance " + stop.Instances[0]
+	if n := len(stop.Instances); n > 1 {
 		subject = fmt.Sprintf("stopping %d instances", n)
 	}
-	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, w.Reason, w.Callers.Text(), w.Until.UTC().Format(time.TimeOnly))
+	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, stop.Reason, stop.Callers.Text(), stop.Until.UTC().Format(time.TimeOnly))
 }

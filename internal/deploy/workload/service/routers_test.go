@@ -13,7 +13,7 @@ import (
 
 func TestRouters_SyncStateComparesIncarnationAndCounter(t *testing.T) {
 	s := steadySnapshot()
-	w := healthyWorld(s)
+	w := healthyCluster(s)
 	published := s.Routes.Version
 	for serving, want := range map[view.Version]routing.SyncState{
 		{}:                        routing.SyncBehind,
@@ -40,7 +40,7 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 	serves := func(serves, persisted uint64, sinceLastSeen time.Duration) *routing.GatewayState {
 		return &routing.GatewayState{Connected: sinceLastSeen == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: sinceLastSeen}
 	}
-	w := &World{Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
+	w := &ClusterState{Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
 		{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
 		{Gateway: Gateway{Name: "g2"}, State: serves(20, 10, 0)},
 		{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
@@ -59,16 +59,16 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 	const settled = "it applies and saves route version 20 or later, or is retired"
 	want := []routing.Router{
 		{Role: "gateway", Name: "g1", Serving: at(20), Persisted: at(20), View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
-		{Role: "gateway", Name: "g2", Serving: at(20), Persisted: at(10), Connected: true, State: routing.SyncCurrent, StatusText: "current", MayRoute: []string{"s-00001"}, StaleUntil: settled},
-		{Role: "gateway", Name: "g3", Serving: at(10), Persisted: at(10), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "unreachable", MayRoute: []string{"s-00001"}, StaleUntil: settled},
+		{Role: "gateway", Name: "g2", Serving: at(20), Persisted: at(10), Connected: true, State: routing.SyncCurrent, StatusText: "current", StaleRevisions: []string{"s-00001"}, WaitCondition: settled},
+		{Role: "gateway", Name: "g3", Serving: at(10), Persisted: at(10), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "unreachable", StaleRevisions: []string{"s-00001"}, WaitCondition: settled},
 		{
 			Role: "gateway", Name: "g4", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20), Connected: true,
-			State: routing.SyncBehind, StatusText: "serves routes from a previous control-plane database", MayRoute: []string{"anything"}, RoutesUnknown: true, StaleUntil: "it applies and saves the current routes, or is retired",
+			State: routing.SyncBehind, StatusText: "serves routes from a previous control-plane database", StaleRevisions: []string{"anything"}, RoutesUnknown: true, WaitCondition: "it applies and saves the current routes, or is retired",
 		},
-		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", StaleUntil: "it acknowledges the newest endpoints, or 10s have passed"},
+		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", WaitCondition: "it acknowledges the newest endpoints, or 10s have passed"},
 		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind; rollouts no longer wait for it"},
-		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "no endpoints acknowledged yet", StaleUntil: "it acknowledges the newest endpoints, or 14s have passed"},
-		{Role: "caller", Name: "left", View: at(7), SinceLastSeen: 5 * time.Second, State: routing.SyncDisconnected, StatusText: "disconnected", StaleUntil: "it reconnects, or 10s have passed"},
+		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "no endpoints acknowledged yet", WaitCondition: "it acknowledges the newest endpoints, or 14s have passed"},
+		{Role: "caller", Name: "left", View: at(7), SinceLastSeen: 5 * time.Second, State: routing.SyncDisconnected, StatusText: "disconnected", WaitCondition: "it reconnects, or 10s have passed"},
 		{Role: "caller", Name: "gone", View: at(7), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "disconnected; rollouts no longer wait for it"},
 		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "endpoint update not fully applied: no instances"},
 		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},

@@ -48,8 +48,8 @@ type Snapshot struct {
 	DesiredDigest string
 }
 
-// World is the runtime state of the cluster as observed by the leader. It is immutable.
-type World struct {
+// ClusterState is the runtime state of the cluster as observed by the leader. It is immutable.
+type ClusterState struct {
 	// Hosts is keyed by host name.
 	Hosts map[string]fleet.HostState
 	// Instances holds the reported processes, keyed by slot.
@@ -147,17 +147,17 @@ func (s *Snapshot) Saga(id string) Doc[saga.Record] {
 
 // NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
 // use, so that leftovers of a deleted service or replaced store are not mistaken for that revision.
-func (s *Snapshot) NextRevisionNumber(w *World) int32 {
+func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
 	n := s.Catalog.Value.LastRevision
 	for _, r := range s.Revisions {
 		n = max(n, r.Value.Number)
 	}
-	for _, i := range w.ByService[s.Service] {
+	for _, i := range cs.ByService[s.Service] {
 		n = max(n, revisionNumber(s.Service, i.Revision))
 	}
 	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
 	taken := map[int32]bool{}
-	for _, h := range w.Hosts {
+	for _, h := range cs.Hosts {
 		for _, i := range h.Rejected {
 			taken[revisionNumber(s.Service, i.Revision)] = true
 		}
@@ -201,8 +201,8 @@ func RevisionName(service string, number int32) string {
 	return fmt.Sprintf("%s-%05d", service, number)
 }
 
-// RequestGroup returns the name of the revision's request group, which is its own unless the template
-// names a shared one. The name starts with the service's, so services never share a request group.
+// RequestGroup returns the name of the revision's request group: "SERVICE.GROUP" if the template sets
+// a group, or else the revision name. Two services therefore never share a request group.
 func (r Revision) RequestGroup() string {
 	if r.Template.Group != "" {
 		return r.Service + "." + r.Template.Group
@@ -225,12 +225,12 @@ func (r Revision) Owns(i fleet.Instance) bool {
 }
 
 // Processes returns this revision's processes in the given slot, as last reported by the hosts.
-func (r Revision) Processes(slot string, w *World) []fleet.Instance {
+func (r Revision) Processes(slot string, cs *ClusterState) []fleet.Instance {
 	other := func(i fleet.Instance) bool { return i.RevisionUID != r.UID }
-	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
+	if list := cs.Instances[slot]; !slices.ContainsFunc(list, other) {
 		return list // fast path
 	}
-	return slices.DeleteFunc(slices.Clone(w.Instances[slot]), other)
+	return slices.DeleteFunc(slices.Clone(cs.Instances[slot]), other)
 }
 
 // EffectiveReadyTimeout returns how long instances may take to become ready: ReadyTimeout or its default.
@@ -258,8 +258,8 @@ func filter[T any](list []T, match func(T) bool) (out []T) {
 	return out
 }
 
-// HasSlot reports whether process i is one of r's recorded instances, even one marked to stop.
-func (r Revision) HasSlot(i fleet.Instance) bool {
+// HasSlotFor reports whether process i runs in one of r's slots, including slots marked to stop.
+func (r Revision) HasSlotFor(i fleet.Instance) bool {
 	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
 	return r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
 }

@@ -191,7 +191,7 @@ func RouteText(r routetable.Route) string {
 			text += " (tag " + p.Tag + ")"
 		}
 		if p.Hold {
-			text += " with requests queued"
+			text += " with requests queued until it is ready"
 		}
 		shares = append(shares, text)
 	}

@@ -15,10 +15,10 @@ type ExcessHistory struct {
 }
 
 func (p planner) planHistoryCleanup() Work {
-	if len(p.s.Revisions) <= MaxRetiredRevisions && len(p.s.Sagas) <= MaxFinishedSagas+1 && len(p.s.Events) <= MaxEvents {
+	if len(p.snapshot.Revisions) <= MaxRetiredRevisions && len(p.snapshot.Sagas) <= MaxFinishedSagas+1 && len(p.snapshot.Events) <= MaxEvents {
 		return Work{} // fast path
 	}
-	e := p.s.ExcessHistory()
+	e := p.snapshot.ExcessHistory()
 	if len(e.Revisions) <= historySlack && len(e.Sagas) <= historySlack && len(e.Events) <= eventSlack {
 		return Work{}
 	}

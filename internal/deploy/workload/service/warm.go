@@ -9,8 +9,8 @@ import (
 // planExpireWarm plans to release the warm revision once its time is up. The warm revision is the
 // previous one, which is kept running for a fast rollback.
 func (p planner) planExpireWarm() Work {
-	c := p.s.Catalog.Value
-	if c.Warm == "" || !p.w.WarmExpired(c.Warm) {
+	c := p.snapshot.Catalog.Value
+	if c.Warm == "" || !p.cluster.WarmExpired(c.Warm) {
 		return Work{}
 	}
 	return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the fast rollback window for " + c.Warm + " has expired"}
@@ -18,25 +18,25 @@ func (p planner) planExpireWarm() Work {
 
 // planMoveWarm plans to move the revision kept for fast rollback off lost or draining hosts.
 func (p planner) planMoveWarm() Work {
-	r := p.s.Revision(p.s.Catalog.Value.Warm).Value
-	gone := r.SlotsOnLostHosts(p.w)
+	r := p.snapshot.Revision(p.snapshot.Catalog.Value.Warm).Value
+	gone := r.SlotsOnLostHosts(p.cluster)
 	if len(gone) == 0 {
-		gone = p.s.drainableSlots(r, p.w)
+		gone = p.snapshot.drainableSlots(r, p.cluster)
 	}
 	if len(gone) == 0 || p.hasUnfinishedSaga() {
 		return Work{}
 	}
-	reason := cmp.Or(p.w.DrainReason(gone[0].Host), "host lost")
+	reason := cmp.Or(p.cluster.DrainReason(gone[0].Host), "host lost")
 	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
 }
 
 // drainableSlots returns r's slots to move off draining hosts, or nil while a gateway may route to r.
-func (s *Snapshot) drainableSlots(r Revision, w *World) []Slot {
-	slots := r.SlotsOnDrainingHosts(w)
+func (s *Snapshot) drainableSlots(r Revision, cs *ClusterState) []Slot {
+	slots := r.SlotsOnDrainingHosts(cs)
 	if len(slots) == 0 {
 		return nil
 	}
-	if _, reached := s.Reachability(w).MayRouteToRevision(r.Name); reached {
+	if _, reached := s.Reachability(cs).MayRouteToRevision(r.Name); reached {
 		return nil
 	}
 	return slots
@@ -44,11 +44,11 @@ func (s *Snapshot) drainableSlots(r Revision, w *World) []Slot {
 
 // RelocateWarm returns the revision kept for a fast rollback, with its slots moved off lost hosts.
 // Slots on draining hosts move too, unless a gateway may still route to the revision.
-func (s *Snapshot) RelocateWarm(w *World) (Revision, error) {
+func (s *Snapshot) RelocateWarm(cs *ClusterState) (Revision, error) {
 	r := s.Revision(s.Catalog.Value.Warm).Value
 	n := len(r.Slots)
-	r = r.EvictLost(w)
-	drains := s.drainableSlots(r, w)
+	r = r.EvictLost(cs)
+	drains := s.drainableSlots(r, cs)
 	r.Slots, r.Leaving = r.slotsExcept(drains), append(slices.Clone(r.Leaving), drains...)
-	return r.Grow(n, w)
+	return r.Grow(n, cs)
 }

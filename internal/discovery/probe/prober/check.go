@@ -48,7 +48,7 @@ func (t *Target) probe(ctx context.Context, dial Dial) Sample {
 	probeCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	dialer := &countingDialer{dial: dial}
+	dialer := &byteCountingDialer{dial: dial}
 	switch t.Check.Kind {
 	case HTTP:
 		err = t.checkHTTP(probeCtx, dialer.Dial)
@@ -62,8 +62,8 @@ func (t *Target) probe(ctx context.Context, dial Dial) Sample {
 	return sample
 }
 
-// countingDialer counts the bytes transferred on the connections that it opens.
-type countingDialer struct {
+// byteCountingDialer counts the bytes transferred on the connections that it opens.
+type byteCountingDialer struct {
 	dial  Dial
 	bytes atomic.Int64
 }
@@ -71,27 +71,27 @@ type countingDialer struct {
 // connectBytes estimates the cost of opening and closing a connection: seven empty packets.
 const connectBytes = 7 * 52
 
-func (w *countingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (w *byteCountingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	w.bytes.Add(connectBytes)
 	c, err := w.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &countingConn{c, w}, nil
+	return &byteCountingConn{c, w}, nil
 }
 
-type countingConn struct {
+type byteCountingConn struct {
 	net.Conn
-	dialer *countingDialer
+	dialer *byteCountingDialer
 }
 
-func (c *countingConn) Read(b []byte) (int, error) {
+func (c *byteCountingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.dialer.bytes.Add(int64(n))
 	return n, err
 }
 
-func (c *countingConn) Write(b []byte) (int, error) {
+func (c *byteCountingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	c.dialer.bytes.Add(int64(n))
 	return n, err

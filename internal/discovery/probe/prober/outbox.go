@@ -73,13 +73,13 @@ func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 	for len(o.queue) > 0 && len(batch) < maxBatchSize {
 		w := o.queue[0]
 		o.queue = o.queue[1:]
-		handle, named := o.numericIDs[w.ID]
+		numericID, named := o.numericIDs[w.ID]
 		if !named {
 			o.dropped++
 			continue
 		}
 		batch = append(batch, &pb.ProbeSample{
-			Instance: handle, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
+			Instance: numericID, Result: resultProtos[w.Result], AgeMs: clampedMillis(now.Sub(w.at)), DurationMs: clampedMillis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
 		})
 	}
 	if len(o.queue) == 0 {

@@ -62,7 +62,8 @@ type Role struct {
 	connected bool
 }
 
-// NewRole returns a Role that is idle until Run is called.
+// NewRole returns the prober service, which probes instances for the control plane once Run is
+// called.
 func NewRole(cfg RoleConfig) *Role {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := &Role{cfg: cfg, log: cfg.Logger.With("prober", cfg.Name), out: newOutbox(), targets: map[uint32]Target{}}

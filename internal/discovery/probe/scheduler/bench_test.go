@@ -24,22 +24,22 @@ func BenchmarkProbers(b *testing.B) {
 	t.scheduleFullPlan()
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}
-		x.Handle = uint32(i + 1)
+		x.NumericID = uint32(i + 1)
 		t.cfg.Eval.SetInstance(x, nil)
 		t.Track(x, eligibility.DefaultContract())
 	}
 	b.Run("computing an assignment", func(b *testing.B) {
 		for b.Loop() {
-			t.needsFullPlan = true
+			t.reassignAll = true
 			t.newPlan().compute()
 		}
 	})
 	b.Run("putting it in force where nothing moved", func(b *testing.B) {
-		t.needsFullPlan = true
+		t.reassignAll = true
 		plan := t.newPlan()
 		plan.compute()
 		t.applyPlan(plan)
-		t.needsFullPlan = true
+		t.reassignAll = true
 		plan = t.newPlan()
 		plan.compute()
 		for b.Loop() {

@@ -56,7 +56,7 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 		sc.abandonPlan(p)
 		return sc.updateAssignments(ctx)
 	}
-	for part := range slices.Chunk(p.writes(), maxRecordsPerCommit) {
+	for part := range slices.Chunk(p.writes(), maxProbersPerCommit) {
 		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
 				sc.cfg.Log.Warn("cannot store the probe assignment; keeping the previous one", "error", err)
@@ -75,24 +75,24 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 func (sc *Scheduler) abandonPlan(p *plan) {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
-	sc.needsFullPlan = true
+	sc.reassignAll = true
 	maps.Copy(sc.dirty, p.dirtyTargets)
 }
 
-// maxRecordsPerCommit is small because each record can list MaxTargets instances.
-const maxRecordsPerCommit = 50
+// maxProbersPerCommit limits the prober records in one store commit, because each can be large.
+const maxProbersPerCommit = 50
 
 // newPlan snapshots the probers and the instances to assign. It returns nil if nothing changed.
 func (sc *Scheduler) newPlan() *plan {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
-	if !sc.needsFullPlan && len(sc.dirty) == 0 {
+	if !sc.reassignAll && len(sc.dirty) == 0 {
 		return nil
 	}
 	out := &plan{records: map[string]ProberRecord{}, stored: map[string]bool{}, version: sc.version + 1, oldAssignments: sc.assignments}
 	for _, m := range sc.sortedProbers() {
-		if m.Handle == 0 {
-			m.Handle = sc.maxHandle + 1
+		if m.NumericID == 0 {
+			m.NumericID = sc.maxProberID + 1
 			sc.addProber(m)
 		}
 		out.records[m.Name], out.stored[m.Name] = m.ProberRecord, m.stored
@@ -103,8 +103,8 @@ func (sc *Scheduler) newPlan() *plan {
 	for _, name := range slices.Sorted(maps.Keys(sc.pendingDeletes)) {
 		out.recordDeletes = append(out.recordDeletes, store.Write{Key: ProberRecord{Name: name}.key(), Unconditional: true, Delete: true})
 	}
-	out.incremental = !sc.needsFullPlan && !sc.saturated && len(sc.activeProbers) > 0 && slices.Equal(sc.activeProbers, out.probers)
-	out.dirtyTargets, sc.dirty, sc.needsFullPlan = sc.dirty, map[string]bool{}, false
+	out.incremental = !sc.reassignAll && !sc.saturated && len(sc.activeProbers) > 0 && slices.Equal(sc.activeProbers, out.probers)
+	out.dirtyTargets, sc.dirty, sc.reassignAll = sc.dirty, map[string]bool{}, false
 	ids := maps.Keys(sc.targets)
 	if out.incremental {
 		ids = maps.Keys(out.dirtyTargets)
@@ -193,18 +193,18 @@ func (sc *Scheduler) applyPlan(p *plan) {
 		if x := sc.targets[id]; x != nil && !x.stopped {
 			pick := p.newAssignments[id]
 			x.crossZone = pick.crossZone
-			sc.reassign(x, sc.handlesOf(pick.Probers))
+			sc.reassign(x, sc.proberIDs(pick.Probers))
 		}
 	}
 }
 
-// handlesOf returns the sorted numeric IDs of the named probers.
-func (sc *Scheduler) handlesOf(names []string) (handles []uint32) {
+// proberIDs returns the sorted numeric IDs of the named probers.
+func (sc *Scheduler) proberIDs(names []string) (numericIDs []uint32) {
 	for _, name := range names {
 		if m := sc.probers[name]; m != nil {
-			handles = append(handles, m.Handle)
+			numericIDs = append(numericIDs, m.NumericID)
 		}
 	}
-	slices.Sort(handles)
-	return handles
+	slices.Sort(numericIDs)
+	return numericIDs
 }

@@ -36,9 +36,9 @@ const (
 
 // ProberRecord is the stored identity and assignment of a prober.
 type ProberRecord struct {
-	Name   string `json:"name"`
-	Zone   string `json:"zone"`
-	Handle uint32 `json:"handle"` // numeric ID of the prober; never reused
+	Name      string `json:"name"`
+	Zone      string `json:"zone"`
+	NumericID uint32 `json:"handle"` // never reused
 	// Version is the assignment version that last changed Targets.
 	Version uint64   `json:"version"`
 	Targets []string `json:"targets"` // sorted instance IDs
@@ -70,39 +70,39 @@ type Config struct {
 	Commit    func(context.Context, []store.Write) error
 	ReadyPath func(service, revision string) string
 
-	OnAssigned     func(id string)                   // called when an instance's probers change
-	OnAvailability func()                            // called when Scheduler.HasProbers changes
-	OnFailure      func(handle uint32, at time.Time) // called when a probe of an instance fails
-	OnRefused      func()                            // called when a probe's connection is refused
+	OnAssigned     func(id string)                      // called when an instance's probers change
+	OnAvailability func()                               // called when Scheduler.HasProbers changes
+	OnFailure      func(numericID uint32, at time.Time) // called when a probe of an instance fails
+	OnRefused      func()                               // called when a probe's connection is refused
 }
 
-// Scheduler assigns instances to probers while this replica leads. An instance to probe is a target.
-// Callers must hold Config.Lock, except for Run, Close and ProberStream's methods.
+// Scheduler assigns targets, the instances to probe, to probers while this replica leads. Callers
+// must hold Config.Lock, except for Run, Close and ProberStream's methods.
 type Scheduler struct {
 	cfg    Config
 	closed bool
 
-	probers         map[string]*registeredProber // by name
-	probersByHandle map[uint32]*registeredProber // by numeric prober ID
-	targets         map[string]*Target           // by instance ID
-	inHandover      map[string]bool              // IDs of targets whose previous probers are still accepted
+	probers            map[string]*registeredProber // by name
+	probersByNumericID map[uint32]*registeredProber
+	targets            map[string]*Target // by instance ID
+	inHandover         map[string]bool    // IDs of targets whose previous probers are still accepted
 	// pendingDeletes names the probers whose records must be deleted.
 	pendingDeletes       map[string]bool
 	version              uint64                // of the newest assignment
-	maxHandle            uint32                // highest numeric prober ID issued
+	maxProberID          uint32                // highest numeric prober ID issued
 	unassigned           int                   // targets left without a prober
-	needsFullPlan        bool                  // all targets must be reassigned
+	reassignAll          bool                  // all targets must be reassigned
 	reassignPendingSince time.Time             // when a prober became unreachable; zero once reassigned
 	hasProbers           bool                  // at least one prober has not expired
 	assignments          map[string]Assignment // current assignment by instance; used only by Run
 	wake                 chan struct{}         // wakes Run
-	allUnreachable       bool
+	noProberReachable    bool
 
-	targetsByHandle evidence.HandleMap[Target] // by numeric instance ID
-	starting        map[uint32]bool            // numeric IDs of targets probed at StartupInterval
-	dirty           map[string]bool            // IDs of targets that changed since the last plan
-	activeProbers   []Node                     // the probers that the current assignment uses
-	saturated       bool                       // an active prober is at capacity
+	targetsByNumericID evidence.IDMap[Target]
+	starting           map[uint32]bool // numeric IDs of targets probed at StartupInterval
+	dirty              map[string]bool // IDs of targets that changed since the last assignment
+	activeProbers      []Node          // the probers that the current assignment uses
+	saturated          bool            // an active prober is at capacity
 }
 
 type registeredProber struct {
@@ -119,7 +119,7 @@ type registeredProber struct {
 
 // scheduleFullPlan makes Run recompute the probers of all instances.
 func (sc *Scheduler) scheduleFullPlan() {
-	sc.needsFullPlan = true
+	sc.reassignAll = true
 	notify.Signal(sc.wake)
 }
 
@@ -130,16 +130,16 @@ func (sc *Scheduler) targetChanged(id string) {
 }
 
 // ProberName returns the name of the prober with the given numeric ID, or "" if it is unknown.
-func (sc *Scheduler) ProberName(handle uint32) string {
-	if m := sc.probersByHandle[handle]; m != nil {
+func (sc *Scheduler) ProberName(numericID uint32) string {
+	if m := sc.probersByNumericID[numericID]; m != nil {
 		return m.Name
 	}
 	return ""
 }
 
 func (sc *Scheduler) addProber(m *registeredProber) {
-	sc.probers[m.Name], sc.probersByHandle[m.Handle] = m, m
-	sc.maxHandle = max(sc.maxHandle, m.Handle)
+	sc.probers[m.Name], sc.probersByNumericID[m.NumericID] = m, m
+	sc.maxProberID = max(sc.maxProberID, m.NumericID)
 }
 
 func (sc *Scheduler) sortedProbers() []*registeredProber {
@@ -153,13 +153,13 @@ func (sc *Scheduler) sortedProbers() []*registeredProber {
 func New(cfg Config, docs []store.Document) *Scheduler {
 	now := time.Now()
 	sc := &Scheduler{
-		cfg: cfg, probers: map[string]*registeredProber{}, probersByHandle: map[uint32]*registeredProber{},
+		cfg: cfg, probers: map[string]*registeredProber{}, probersByNumericID: map[uint32]*registeredProber{},
 		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
 		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, dirty: map[string]bool{},
 	}
 	for _, d := range docs {
 		var r ProberRecord
-		if err := json.Unmarshal(d.Body, &r); err != nil || r.Name != d.Name || r.Handle == 0 {
+		if err := json.Unmarshal(d.Body, &r); err != nil || r.Name != d.Name || r.NumericID == 0 {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
@@ -207,9 +207,9 @@ func (sc *Scheduler) CheckProbers() {
 func (sc *Scheduler) expireProber(m *registeredProber) {
 	m.expired = true
 	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)
-	if m.Handle != sc.maxHandle { // keep the highest ID stored, so that IDs are not reused
+	if m.NumericID != sc.maxProberID { // keep the highest ID stored, so that IDs are not reused
 		delete(sc.probers, m.Name)
-		delete(sc.probersByHandle, m.Handle)
+		delete(sc.probersByNumericID, m.NumericID)
 		sc.pendingDeletes[m.Name] = true
 		sc.scheduleFullPlan()
 	}
@@ -229,11 +229,11 @@ func (sc *Scheduler) updateHasProbers() {
 // updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
 func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 	switch none := numReachable == 0 && sc.hasProbers; {
-	case none && !sc.allUnreachable:
-		sc.allUnreachable = true
+	case none && !sc.noProberReachable:
+		sc.noProberReachable = true
 		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers", slices.Sorted(maps.Keys(sc.probers)), "instances", len(sc.targets))
-	case !none && sc.allUnreachable:
-		sc.allUnreachable = false
+	case !none && sc.noProberReachable:
+		sc.noProberReachable = false
 		sc.cfg.Log.Info("a prober is reachable again; probing has resumed")
 	}
 }
@@ -242,7 +242,7 @@ func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 func (sc *Scheduler) updateSuspects() {
 	suspects := sc.cfg.Ingest.SuspectProbers()
 	for _, m := range sc.sortedProbers() {
-		switch suspect := slices.Contains(suspects, m.Handle); {
+		switch suspect := slices.Contains(suspects, m.NumericID); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
 			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
@@ -254,7 +254,7 @@ func (sc *Scheduler) updateSuspects() {
 }
 
 func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
-	failed, total := sc.cfg.Ingest.ProberCounts(m.Handle)
+	failed, total := sc.cfg.Ingest.ProberCounts(m.NumericID)
 	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
 }
 
@@ -274,7 +274,7 @@ type ProberState struct {
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
-	targets, crossZone := map[uint32]int{}, map[uint32]int{} // by prober handle
+	targets, crossZone := map[uint32]int{}, map[uint32]int{} // by numeric prober ID
 	for _, x := range sc.targets {
 		for _, h := range x.Probers {
 			targets[h]++
@@ -286,7 +286,7 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 	for _, m := range sc.sortedProbers() {
 		s := ProberState{
 			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
-			Targets: targets[m.Handle], CrossZone: crossZone[m.Handle], AssignmentVersion: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
+			Targets: targets[m.NumericID], CrossZone: crossZone[m.NumericID], AssignmentVersion: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
 		}
 		if !m.suspectSince.IsZero() {
 			s.SuspectReason = sc.describeProbeFailures(m)
@@ -300,4 +300,4 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 func (sc *Scheduler) HasProbers() bool { return sc.hasProbers }
 
 // AllUnreachable reports whether there are probers and none of them is reachable.
-func (sc *Scheduler) AllUnreachable() bool { return sc.allUnreachable }
+func (sc *Scheduler) AllUnreachable() bool { return sc.noProberReachable }

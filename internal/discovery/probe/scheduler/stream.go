@@ -34,7 +34,7 @@ type ProberStream struct {
 
 // ProbeTarget tells a prober how to probe one instance.
 type ProbeTarget struct {
-	Handle     uint32 // numeric instance ID
+	NumericID  uint32
 	ID         string
 	Address    string
 	Check      eligibility.ProbeCheck
@@ -87,11 +87,11 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	s.pending = map[uint32]bool{}
 	for _, id := range m.Targets {
 		if x := sc.targets[id]; x != nil {
-			s.pending[x.handle] = true
+			s.pending[x.numericID] = true
 		}
 	}
 	s.markSeen()
-	if m.Handle == 0 || !m.stored || m.unreachable {
+	if m.NumericID == 0 || !m.stored || m.unreachable {
 		m.unreachable, m.expired = false, false
 		sc.scheduleFullPlan()
 	}
@@ -154,25 +154,25 @@ func (s *ProberStream) markSeen() {
 	s.prober.deadline = s.prober.lastSeen.Add(UnreachableAfter)
 }
 
-// NextUpdate returns the changes since the previous call.
+// NextUpdate returns the changes to the prober's targets since the previous call.
 func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	s.sc.cfg.Lock.Lock()
 	defer s.sc.cfg.Lock.Unlock()
 	if s.closed {
 		return n
 	}
-	for _, handle := range slices.Sorted(maps.Keys(s.pending)) {
-		x := s.sc.targetsByHandle.Get(handle)
-		if x == nil || !x.assignedTo(s.prober.Handle) {
-			if _, sent := s.sent[handle]; sent {
-				delete(s.sent, handle)
-				n.RemovedTargets = append(n.RemovedTargets, handle)
+	for _, numericID := range slices.Sorted(maps.Keys(s.pending)) {
+		x := s.sc.targetsByNumericID.Get(numericID)
+		if x == nil || !x.assignedTo(s.prober.NumericID) {
+			if _, sent := s.sent[numericID]; sent {
+				delete(s.sent, numericID)
+				n.RemovedTargets = append(n.RemovedTargets, numericID)
 			}
 			continue
 		}
-		target := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1}
-		if s.sent[x.handle] != target {
-			s.sent[x.handle] = target
+		target := ProbeTarget{NumericID: x.numericID, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1}
+		if s.sent[x.numericID] != target {
+			s.sent[x.numericID] = target
 			n.Targets = append(n.Targets, target)
 		}
 	}
@@ -205,17 +205,17 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 		bytes += uint64(max(r.Bytes, 0))
 	}
 	sc.cfg.Ingest.AddReceivedBytes(BytesMetricLabel, bytes)
-	if s.prober.Handle == 0 { // the prober has never had an assignment
+	if s.prober.NumericID == 0 { // the prober has never had an assignment
 		sc.cfg.Ingest.CountDiscarded(evidence.NotAssigned, len(results))
 		return true
 	}
-	sc.cfg.Ingest.AddProbes(s.prober.Handle, batch)
+	sc.cfg.Ingest.AddProbes(s.prober.NumericID, batch)
 	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Refused }) {
 		sc.cfg.OnRefused()
 	}
 	s.prober.lastProbe = sc.cfg.Now()
 	for _, r := range results {
-		if x := sc.targetsByHandle.Get(r.Instance); x != nil && !x.isRoutineSuccess(r) && x.assignedTo(s.prober.Handle) {
+		if x := sc.targetsByNumericID.Get(r.Instance); x != nil && !x.isRoutineSuccess(r) && x.assignedTo(s.prober.NumericID) {
 			if r.Result != eligibility.Good {
 				sc.cfg.OnFailure(r.Instance, time.Now().Add(-max(r.Age, 0)))
 			}
@@ -237,22 +237,22 @@ const maxDetailBytes = 200
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
 func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r ProbeResult) {
-	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.Handle })
+	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.NumericID })
 	if i < 0 {
-		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.Handle})
+		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.NumericID})
 		i = len(x.Results) - 1
 	}
 	x.Results[i].Result, x.Results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
-	wasRefused := slices.Contains(x.refusedProbers, m.Handle)
+	wasRefused := slices.Contains(x.refusedProbers, m.NumericID)
 	switch refused := r.Result == eligibility.Refused; {
 	case wasRefused && !refused:
-		x.refusedProbers = slices.DeleteFunc(x.refusedProbers, func(h uint32) bool { return h == m.Handle })
+		x.refusedProbers = slices.DeleteFunc(x.refusedProbers, func(h uint32) bool { return h == m.NumericID })
 	case refused && !wasRefused:
-		x.refusedProbers = append(x.refusedProbers, m.Handle)
+		x.refusedProbers = append(x.refusedProbers, m.NumericID)
 		for _, h := range x.Probers {
-			other := sc.probersByHandle[h]
-			if h != m.Handle && !slices.Contains(x.refusedProbers, h) && other != nil && other.stream != nil {
-				other.stream.probeNow = append(other.stream.probeNow, x.handle)
+			other := sc.probersByNumericID[h]
+			if h != m.NumericID && !slices.Contains(x.refusedProbers, h) && other != nil && other.stream != nil {
+				other.stream.probeNow = append(other.stream.probeNow, x.numericID)
 				other.stream.wakeUp()
 			}
 		}
@@ -265,14 +265,14 @@ func (sc *Scheduler) Describe(id string) string {
 	switch {
 	case x == nil || x.stopped:
 		return "not probed: the instance is not listening yet, or is stopping"
-	case len(x.Probers) == 0 && sc.allUnreachable:
+	case len(x.Probers) == 0 && sc.noProberReachable:
 		return "not probed: no prober is reachable"
 	case len(x.Probers) == 0:
 		return "not probed: assignment is pending, or all probers are at capacity"
 	}
 	var probers []string
 	for _, h := range x.Probers {
-		if m := sc.probersByHandle[h]; m != nil {
+		if m := sc.probersByNumericID[h]; m != nil {
 			probers = append(probers, m.Name+sc.describeProber(x, m))
 		}
 	}
@@ -297,7 +297,7 @@ func (sc *Scheduler) describeProber(x *Target, m *registeredProber) string {
 		notes = append(notes, "suspect")
 	}
 	for _, s := range x.Results {
-		if s.Prober == m.Handle && s.Detail != "" {
+		if s.Prober == m.NumericID && s.Detail != "" {
 			notes = append(notes, fmt.Sprintf("%s: %s", s.Result, s.Detail))
 		}
 	}

@@ -21,20 +21,20 @@ const (
 // Target is the probe state of an instance.
 type Target struct {
 	id, zone     string
-	handle       uint32
+	numericID    uint32
 	address      string
 	Check        eligibility.ProbeCheck
-	Interval     time.Duration
-	baseInterval int   // in seconds, from the health contract
-	startTick    int64 // when probing started
+	Interval     time.Duration // baseInterval, shortened during startup or lengthened under traffic
+	baseInterval int           // the health contract's probe interval, in seconds
+	startTick    int64         // when probing started
 
 	Probers         []uint32 // numeric IDs of the assigned probers
 	PreviousProbers []uint32 // replaced probers whose results still count
 	handoverEnd     int64    // tick at which PreviousProbers is cleared
-	crossZone       bool
-	stopped         bool // no longer probed
+	crossZone       bool     // the probers are outside the instance's zone
+	stopped         bool     // no longer probed
 
-	refusedProbers []uint32     // probers whose last connection was refused
+	refusedProbers []uint32     // probers whose latest connection the instance refused
 	Results        []LastResult // one per prober
 }
 
@@ -70,29 +70,29 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 		return
 	}
 	now := sc.cfg.Eval.Now()
-	next := &Target{id: x.ID, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, startTick: now}
+	next := &Target{id: x.ID, zone: x.Zone, numericID: x.NumericID, address: x.Address, Check: check, startTick: now}
 	if old != nil {
 		next.Probers, next.PreviousProbers, next.handoverEnd, next.crossZone, next.startTick = old.Probers, old.PreviousProbers, old.handoverEnd, old.crossZone, old.startTick
 	} else {
 		next.Probers, next.crossZone = sc.storedProbers(x.ID, x.Zone)
 	}
 	sc.targets[x.ID] = next
-	sc.targetsByHandle.Set(x.Handle, next)
+	sc.targetsByNumericID.Set(x.NumericID, next)
 	sc.setInterval(next, c.ProbeInterval, now)
 	sc.targetChanged(x.ID)
 }
 
 // storedProbers returns the numeric IDs of the probers whose stored records list the instance.
 // crossZone is true if any of those probers is outside zone.
-func (sc *Scheduler) storedProbers(instance, zone string) (handles []uint32, crossZone bool) {
+func (sc *Scheduler) storedProbers(instance, zone string) (numericIDs []uint32, crossZone bool) {
 	for _, m := range sc.probers {
 		if _, found := slices.BinarySearch(m.Targets, instance); found {
-			handles = append(handles, m.Handle)
+			numericIDs = append(numericIDs, m.NumericID)
 			crossZone = crossZone || m.Zone != zone
 		}
 	}
-	slices.Sort(handles)
-	return handles, crossZone
+	slices.Sort(numericIDs)
+	return numericIDs, crossZone
 }
 
 // checkFor returns how to probe an instance. In order of preference, it uses the health contract's
@@ -112,8 +112,8 @@ func (sc *Scheduler) Remove(id string) {
 	if x := sc.targets[id]; x != nil {
 		delete(sc.targets, id)
 		delete(sc.inHandover, id)
-		delete(sc.starting, x.handle)
-		sc.targetsByHandle.Set(x.handle, nil)
+		delete(sc.starting, x.numericID)
+		sc.targetsByNumericID.Set(x.numericID, nil)
 		sc.notifyProbers(x)
 		sc.targetChanged(id)
 	}
@@ -143,17 +143,17 @@ func (sc *Scheduler) expireHandovers(tick int64) {
 	}
 }
 
-// Tick adjusts probe intervals to the latest evidence, and ends the grace period of replaced probers
-// when it is due. It is called once per second.
+// Tick adjusts probe intervals to the latest evidence. It also stops accepting results from probers
+// that were replaced HandoverTicks ago. It is called once per second.
 func (sc *Scheduler) Tick(tick evidence.Tick) {
 	sc.expireHandovers(tick.Number)
-	update := func(handle uint32) {
-		if x := sc.targetsByHandle.Get(handle); x != nil && !x.stopped {
+	update := func(numericID uint32) {
+		if x := sc.targetsByNumericID.Get(numericID); x != nil && !x.stopped {
 			sc.setInterval(x, x.baseInterval, tick.Number)
 		}
 	}
-	for handle := range sc.starting {
-		update(handle)
+	for numericID := range sc.starting {
+		update(numericID)
 	}
 	for i := range tick.Instances {
 		update(tick.Instances[i].Instance)
@@ -163,7 +163,7 @@ func (sc *Scheduler) Tick(tick evidence.Tick) {
 // setInterval derives an instance's probe interval from baseSeconds. The interval is shorter while
 // the instance starts, and longer while it has enough traffic to show its health.
 func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
-	starting, enough := sc.cfg.Eval.ProbeHints(x.handle)
+	starting, enough := sc.cfg.Eval.ProbeHints(x.numericID)
 	old := x.Interval
 	x.baseInterval = baseSeconds
 	switch {
@@ -178,9 +178,9 @@ func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
 		return
 	}
 	if x.Interval == StartupInterval {
-		sc.starting[x.handle] = true
+		sc.starting[x.numericID] = true
 	} else {
-		delete(sc.starting, x.handle)
+		delete(sc.starting, x.numericID)
 	}
 	sc.notifyProbers(x)
 }
@@ -188,8 +188,8 @@ func (sc *Scheduler) setInterval(x *Target, baseSeconds int, tick int64) {
 // notifyProbers queues an update about a target on the streams of its probers.
 func (sc *Scheduler) notifyProbers(x *Target) {
 	for _, h := range x.Probers {
-		if m := sc.probersByHandle[h]; m != nil && m.stream != nil {
-			m.stream.pending[x.handle] = true
+		if m := sc.probersByNumericID[h]; m != nil && m.stream != nil {
+			m.stream.pending[x.numericID] = true
 			m.stream.wakeUp()
 		}
 	}

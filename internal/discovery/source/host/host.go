@@ -25,30 +25,31 @@ type Lister interface {
 	Changed() <-chan struct{}
 }
 
-// Source passes the instances that hosts report on to discovery.
+// Source discovers the instances that run on Fairlead hosts, from the hosts' own reports.
 type Source struct{ Hosts Lister }
 
 func (Source) Name() registry.Source { return registry.Host }
 
+// Traits declares that Fairlead itself starts and stops this source's instances.
 func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
 
-// Run reports each host's instances to the sink until ctx ends.
+// Run reports each host's instances to discovery through sink, until ctx ends.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
 	r := &forwarder{hosts: s.Hosts, sink: sink, reports: map[string]*cachedReport{}}
 	changed := s.Hosts.Changed()
-	sink.Start(func(bool) { r.refresh() })
+	sink.Start(func(bool) { r.sendListings() })
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
 			changed = s.Hosts.Changed()
-			sink.Wake()
+			sink.PublishExitsNow()
 		}
 	}
 }
 
-// forwarder passes hosts' instance lists to the sink. It caches them, so unchanged hosts cost little.
+// forwarder sends hosts' instance lists to discovery. It caches them, so unchanged hosts cost little.
 type forwarder struct {
 	hosts Lister
 	sink  source.Sink
@@ -58,16 +59,16 @@ type forwarder struct {
 	listings []source.Listing         // reused buffer
 }
 
-// cachedReport caches one host's instances, as reported and as converted for the sink.
+// cachedReport caches one host's instances, as reported and as converted for discovery.
 type cachedReport struct {
 	zone      string
 	raw       []fleet.Instance
 	converted []source.Instance
-	present   bool // seen in the current refresh
+	present   bool // the host appeared in the current call to sendListings
 }
 
-// refresh sends every host's current instances to the sink, and drops hosts that are gone.
-func (r *forwarder) refresh() {
+// sendListings sends every host's instance list to discovery, and drops hosts that are gone.
+func (r *forwarder) sendListings() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	states := r.hosts.States()

@@ -19,8 +19,8 @@ const (
 	refusalsToRemove  = 2  // consecutive
 )
 
-// expireLeases advances the lease clock by one tick and expires leases that were not renewed. It
-// removes them after a grace period. It does nothing unless isTick is true.
+// expireLeases expires leases that were not renewed, and removes them after a grace period. Leases
+// age in ticks, so it ignores the extra calls that discovery makes between ticks (isTick false).
 func (s *Source) expireLeases(isTick bool) {
 	if !isTick {
 		return

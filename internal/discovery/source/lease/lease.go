@@ -88,6 +88,7 @@ func New(cfg Config) *Source {
 
 func (*Source) Name() registry.Source { return registry.Lease }
 
+// Traits declares that this source's instances register themselves and renew a lease.
 func (*Source) Traits() source.Traits {
 	return source.Traits{LeaseBased: true, MaxLag: TTL + time.Second}
 }
@@ -226,7 +227,7 @@ func (s *Source) Deregister(registrant, id string) error {
 	return nil
 }
 
-// reportToSink sends the lease's instance to the sink. It drops the lease if the instance is gone.
+// reportToSink sends the lease's instance to discovery. It drops the lease if the instance is gone.
 func (s *Source) reportToSink(l *lease) {
 	if l.Gone {
 		delete(s.leases, l.ID)

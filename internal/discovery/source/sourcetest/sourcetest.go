@@ -50,7 +50,7 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 				}
 				converge(all[:1])
 				converge(all)
-				next := h.reg.NextHandle()
+				next := h.reg.NextNumericID()
 				disturb(f, h)
 				for range 120 {
 					h.Tick(1)
@@ -58,8 +58,8 @@ func Run(t *testing.T, newFixture func(*testing.T) Fixture) {
 				}
 				converge(all[1:])
 				converge(nil)
-				if h.reg.NextHandle() != next || h.reg.Len() != 0 {
-					t.Errorf("%d instances changed identity, %d were not deleted", h.reg.NextHandle()-next, h.reg.Len())
+				if h.reg.NextNumericID() != next || h.reg.Len() != 0 {
+					t.Errorf("%d instances changed identity, %d were not deleted", h.reg.NextNumericID()-next, h.reg.Len())
 				}
 			})
 		})

@@ -48,6 +48,7 @@ type Source struct {
 
 func (Source) Name() registry.Source { return registry.Static }
 
+// Traits declares that static endpoints are not probed: only outcomes determine their health.
 func (Source) Traits() source.Traits { return source.Traits{OutcomesOnly: true} }
 
 // Run reports the declared endpoints to the sink whenever they change, until ctx ends.

@@ -85,8 +85,8 @@ type Enroller struct {
 	caMismatch error // set while the control plane uses a different CA
 }
 
-// New returns an Enroller and registers its metric and readiness check. connected must report whether
-// there is a connection to the control plane. The CA is checked only while there is none.
+// New returns an Enroller and registers its metric and readiness check. Whenever connected reports no
+// connection to the control plane, the Enroller checks whether the cluster's CA was replaced.
 func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Enroller {
 	role := string(cfg.Role)
 	e := &Enroller{Keys: keys, cfg: cfg, connected: connected, log: log.With("component", "identity", role, cfg.Name)}

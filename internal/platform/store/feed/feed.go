@@ -102,6 +102,7 @@ func (f *Feed) Invalidate(newestSequence uint64, cause error) {
 	f.resetLocked(newestSequence)
 }
 
+// resetLocked empties the commit cache and wakes watchers, which then catch up from the database.
 func (f *Feed) resetLocked(newestSequence uint64) {
 	f.evictedThrough, f.newest, f.commits, f.bytes = newestSequence, newestSequence, nil, 0
 	f.changed.Notify()

@@ -210,16 +210,17 @@ type changeColumns struct {
 	bytes        int // total size of bodies
 }
 
-func (c *changeColumns) add(sequence uint64, position int, x store.Change) {
-	c.sequences, c.positions = append(c.sequences, int64(sequence)), append(c.positions, int32(position))
-	c.kinds, c.names = append(c.kinds, x.Kind), append(c.names, x.Name)
+// add buffers one document change as a row for a bulk INSERT into the changes table.
+func (c *changeColumns) add(commitSequence uint64, indexInCommit int, change store.Change) {
+	c.sequences, c.positions = append(c.sequences, int64(commitSequence)), append(c.positions, int32(indexInCommit))
+	c.kinds, c.names = append(c.kinds, change.Kind), append(c.names, change.Name)
 	var body *string
-	if !x.Deleted {
-		text := string(x.Body)
+	if !change.Deleted {
+		text := string(change.Body)
 		body = &text
 	}
 	c.bodies = append(c.bodies, body)
-	c.bytes += len(x.Body)
+	c.bytes += len(change.Body)
 }
 
 // flush adds an INSERT of the accumulated rows to b, and resets c.

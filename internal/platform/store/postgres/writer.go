@@ -142,8 +142,7 @@ func (w *writer) orClosed(err error) error {
 	return err
 }
 
-// rollback aborts the SQL transaction. It drops the connection if connBroken is set or ROLLBACK
-// fails.
+// rollback aborts the transaction. It drops the connection if connBroken is set or ROLLBACK fails.
 func (w *writer) rollback(connBroken bool) {
 	ctx, cancel := context.WithTimeout(w.db.storeCtx, w.db.options.timeouts.connect)
 	defer cancel()

@@ -225,7 +225,7 @@ func (c *connections) openReaders(ctx context.Context, o Options) error {
 		return err
 	}
 	return c.prepare(ctx, db, map[string]**sql.Stmt{
-		queryGet: &c.get, queryList: &c.list, queryListAll: &c.listAll, queryLog: &c.readLog, queryLogBounds: &c.logBounds,
+		queryGet: &c.get, queryList: &c.list, queryListAll: &c.listAll, queryCommitRange: &c.readLog, queryLogBounds: &c.logBounds,
 	})
 }
 

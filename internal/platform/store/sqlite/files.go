@@ -140,6 +140,7 @@ func (s *Store) checkFiles() error {
 	return s.checkFilesLocked()
 }
 
+// checkFilesLocked fails, and disables writes, if the database files were removed or replaced.
 func (s *Store) checkFilesLocked() error {
 	if err := s.files.check(); err != nil {
 		s.recordFilesGone(err)

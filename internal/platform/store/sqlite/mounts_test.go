@@ -210,7 +210,7 @@ func (d *fullDisk) writeUntilFull() {
 	d.Fatal("the disk does not fill up")
 }
 
-// checkBallast checks the ballast's size, and that Full agrees with it.
+// checkBallast checks the ballast's size, and that DiskFull agrees with it.
 func (d *fullDisk) checkBallast(reserved bool) {
 	d.Helper()
 	var st unix.Stat_t

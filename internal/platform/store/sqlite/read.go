@@ -54,8 +54,8 @@ func (s *Store) List(ctx context.Context, q store.Query) (_ []store.Document, co
 	return list, sequence, nil
 }
 
-func (conns *connections) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, err error) {
-	rows, err := conns.queryList(ctx, q)
+func (c *connections) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, commitSequence uint64, err error) {
+	rows, err := c.queryList(ctx, q)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -76,12 +76,12 @@ func (conns *connections) listDocuments(ctx context.Context, q store.Query) (_ [
 	return list, commitSequence, rows.Err()
 }
 
-func (conns *connections) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {
+func (c *connections) queryList(ctx context.Context, q store.Query) (*sql.Rows, error) {
 	if q.Kind == "" {
-		return conns.listAll.QueryContext(ctx)
+		return c.listAll.QueryContext(ctx)
 	}
 	kind, from, to := q.Range()
-	return conns.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
+	return c.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
 }
 
 // Limits on how much of the commit log one query reads for a watcher.
@@ -90,7 +90,9 @@ const (
 	maxReadBytes   = 1 << 20
 )
 
-const queryLog = `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
+// queryCommitRange selects the document changes of the commits with sequence numbers in (?1, ?2]. Each
+// row starts with the sequence numbers of the newest commit and of the last pruned commit.
+const queryCommitRange = `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
 	FROM head h
 	LEFT JOIN commits c ON c.sequence > ?1 AND c.sequence <= ?2
 	LEFT JOIN changes x ON x.sequence = c.sequence

@@ -95,8 +95,8 @@ func (s *Store) failRequest(r *queue.Request, err error) {
 // commitError reports a failed COMMIT, whose writes may still have reached the disk.
 type commitError struct{ cause error }
 
-func (conns *commitError) Error() string { return "commit failed: " + conns.cause.Error() }
-func (conns *commitError) Unwrap() error { return conns.cause }
+func (e *commitError) Error() string { return "commit failed: " + e.cause.Error() }
+func (e *commitError) Unwrap() error { return e.cause }
 
 // tryBatch runs the batch in one transaction and completes its requests. On error no request is
 // completed, and nothing was written unless the error is a commitError.
@@ -223,8 +223,8 @@ func (s *Store) resolveRequest(t *batchTx, r *queue.Request, cause error) {
 	r.Complete(result, err)
 }
 
-// reopen replaces the database connections. It commits a write before allowing reads, so that all
-// visible data is durable. If the disk is not writable, the old connections keep serving reads.
+// reopen replaces the database connections after a failed COMMIT. If the disk is not writable, the
+// old connections keep serving reads.
 func (s *Store) reopen() error {
 	if err := s.checkFiles(); err != nil {
 		return err
@@ -247,6 +247,7 @@ func (s *Store) reopen() error {
 	if err != nil {
 		return err
 	}
+	// This write syncs the WAL, so that readers never see a recovered commit that is not durable.
 	err = conns.exec(context.Background(), "UPDATE head SET recoveries = recoveries + 1")
 	if err == nil && p.incarnation != s.incarnation {
 		err = fmt.Errorf("the database was replaced (new ID %s)", p.incarnation)

@@ -80,7 +80,7 @@ func (v *Verifier) Verify(ctx context.Context, registrant identity.ID, token str
 	if err != nil {
 		return err
 	}
-	if err := v.fetch(ctx, registrant, token, c); err != nil {
+	if err := v.verifyServed(ctx, registrant, token, c); err != nil {
 		// Returning the cause would let a workload scan ports from the control plane's network.
 		v.Log.Info("registration challenge failed", "address", r.Address, "registrant", r.Registrant, "error", err)
 		return errcode.New(errcode.Invalid,
@@ -129,7 +129,7 @@ func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
 	target, _ := netip.ParseAddrPort(address)
 	switch ip := target.Addr(); {
 	case !target.IsValid():
-		return nil // a DNS name; fetch checks the addresses that it resolves to
+		return nil // a DNS name; verifyServed checks the addresses that it resolves to
 	case ip.IsLoopback() && !v.AllowLoopback && registrant.Role != identity.Operator:
 		return errors.New("only an operator may register a loopback address")
 	case !ip.IsLoopback() && !ip.IsGlobalUnicast():
@@ -140,8 +140,8 @@ func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
 	return nil
 }
 
-// fetch verifies that the address serves the challenge content.
-func (v *Verifier) fetch(ctx context.Context, registrant identity.ID, token string, c challenge) error {
+// verifyServed checks over HTTP that c.registration.Address serves c.content at the token's path.
+func (v *Verifier) verifyServed(ctx context.Context, registrant identity.ID, token string, c challenge) error {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.registration.Address+challengePath+token, nil)

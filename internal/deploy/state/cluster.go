@@ -16,13 +16,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// World returns the stored hosts and gateways with their latest reports.
-func (rd *Reader) World(ctx context.Context) (*service.World, error) {
-	return rd.readWorld(ctx, new([]service.CorruptRecord))
+// ClusterState returns the stored hosts and gateways with their latest reports.
+func (rd *Reader) ClusterState(ctx context.Context) (*service.ClusterState, error) {
+	return rd.readClusterState(ctx, new([]service.CorruptRecord))
 }
 
-// readWorld returns the state of all hosts and gateways, appending unreadable records to corrupt.
-func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.World, error) {
+// readClusterState returns the state of all hosts and gateways. It adds unreadable records to corrupt.
+func (rd *Reader) readClusterState(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.ClusterState, error) {
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
 		return nil, err
@@ -44,16 +44,16 @@ func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecor
 			hosts = append(hosts, h.Value)
 		}
 	}
-	w := rd.assembleHostState(hosts)
-	w.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
-	w.Incarnation, w.Sequence = rd.Store.Incarnation(), sequence
-	w.GatewayByHost, w.StaleCallers = service.GatewaysByHost(w.Gateways), rd.StaleCallers
-	return w, nil
+	cs := rd.assembleHostState(hosts)
+	cs.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
+	cs.Incarnation, cs.Sequence = rd.Store.Incarnation(), sequence
+	cs.GatewayByHost, cs.StaleCallers = service.GatewaysByHost(cs.Gateways), rd.StaleCallers
+	return cs, nil
 }
 
 // assembleHostState combines the stored hosts with their latest reports. The result has no gateways.
-func (rd *Reader) assembleHostState(storedHosts []fleet.Host) *service.World {
-	w := &service.World{
+func (rd *Reader) assembleHostState(storedHosts []fleet.Host) *service.ClusterState {
+	cs := &service.ClusterState{
 		Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{},
 		Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
 	}
@@ -61,22 +61,22 @@ func (rd *Reader) assembleHostState(storedHosts []fleet.Host) *service.World {
 	for _, h := range storedHosts {
 		retired[h.Name] = h.Retired
 		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: h.Name}) {
-			w.Revoked[h.Name] = true
+			cs.Revoked[h.Name] = true
 		}
-		w.Draining[h.Name] = h.Draining && !h.Retired
+		cs.Draining[h.Name] = h.Draining && !h.Retired
 	}
-	w.Retired = func(host string) bool { return retired[host] }
+	cs.Retired = func(host string) bool { return retired[host] }
 	for _, h := range rd.Hosts.States() {
-		w.Hosts[h.Name] = h
+		cs.Hosts[h.Name] = h
 		for _, i := range h.Instances {
 			i.Host, i.Zone = cmp.Or(i.Host, h.Name), cmp.Or(i.Zone, h.Zone)
-			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
-			w.ByService[i.Service] = append(w.ByService[i.Service], i)
+			cs.Instances[i.Slot] = append(cs.Instances[i.Slot], i)
+			cs.ByService[i.Service] = append(cs.ByService[i.Service], i)
 		}
 	}
-	rd.AssessHosts(w)
-	w.ExpireRevokedHosts()
-	return w
+	rd.AssessHosts(cs)
+	cs.ExpireRevokedHosts()
+	return cs
 }
 
 // ActiveHosts returns the hosts that no operator has removed, ordered by name.

@@ -8,7 +8,7 @@ import (
 
 func TestHandleMap_MatchesMapAndFreesPages(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var b HandleMap[instanceBuffer]
+		var b IDMap[instanceBuffer]
 		want := map[uint32]*instanceBuffer{}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			h := rapid.SampledFrom([]uint32{0, 1, 1023, 1024, 5000, 100_000}).Draw(t, "handle")
