@@ -43,15 +43,15 @@ func (b *bench) startCluster(ctx context.Context) (*cluster, error) {
 	return p, nil
 }
 
-func (p *cluster) env() []string { return []string{"FAIRLEAD_DATA=" + p.data, "NO_COLOR=1"} }
+func (c *cluster) env() []string { return []string{"FAIRLEAD_DATA=" + c.data, "NO_COLOR=1"} }
 
-func (p *cluster) awaitServing(ctx context.Context) error {
-	err := p.await(ctx, "the startup banner", func() bool { return strings.Contains(p.out.String(), "fairlead is up") })
+func (c *cluster) awaitServing(ctx context.Context) error {
+	err := c.await(ctx, "the startup banner", func() bool { return strings.Contains(c.out.String(), "fairlead is up") })
 	if err != nil {
 		return err
 	}
-	return p.await(ctx, "the gateway to respond", func() bool {
-		resp, err := http.Get("http://" + p.gateway + "/")
+	return c.await(ctx, "the gateway to respond", func() bool {
+		resp, err := http.Get("http://" + c.gateway + "/")
 		if err != nil {
 			return false
 		}
@@ -60,27 +60,27 @@ func (p *cluster) awaitServing(ctx context.Context) error {
 	})
 }
 
-func (p *cluster) close() {
-	p.stop()
-	os.RemoveAll(p.data) // best effort; the parent is removed on exit
+func (c *cluster) close() {
+	c.stop()
+	os.RemoveAll(c.data) // best effort; the parent is removed on exit
 }
 
 // runCLI runs a CLI command against the cluster and returns its output.
-func (p *cluster) runCLI(ctx context.Context, args ...string) (string, error) {
+func (c *cluster) runCLI(ctx context.Context, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	return runCommand(ctx, p.data, "env", append(append(p.env(), p.program), args...)...)
+	return runCommand(ctx, c.data, "env", append(append(c.env(), c.program), args...)...)
 }
 
 // deploy deploys the executable at backendPath as service "bench" and returns the command's output.
 // Changing variant forces a new revision.
-func (p *cluster) deploy(ctx context.Context, backendPath string, variant int) (string, error) {
-	return p.runCLI(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", variant), "--concurrency", "1024", "--", backendPath)
+func (c *cluster) deploy(ctx context.Context, backendPath string, variant int) (string, error) {
+	return c.runCLI(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", variant), "--concurrency", "1024", "--", backendPath)
 }
 
 // instancePID returns the process ID of the live instance.
-func (p *cluster) instancePID(ctx context.Context) (int, error) {
-	out, err := p.runCLI(ctx, "status", "bench", "-o", "json")
+func (c *cluster) instancePID(ctx context.Context) (int, error) {
+	out, err := c.runCLI(ctx, "status", "bench", "-o", "json")
 	if err != nil {
 		return 0, err
 	}

@@ -96,7 +96,7 @@ func (s stepTimes) recordDeploy(ctx context.Context, p *cluster, generation int)
 }
 
 // watchDeploy streams the progress of the "bench" service's deploy with the given generation.
-func (p *cluster) watchDeploy(ctx context.Context, generation int) (io.ReadCloser, error) {
+func (c *cluster) watchDeploy(ctx context.Context, generation int) (io.ReadCloser, error) {
 	body := addEnvelope(fmt.Appendf(nil, `{"service":"bench","generation":%d}`, generation))
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://api/fairlead.v1.ServiceAPIService/WatchDeployment", bytes.NewReader(body))
 	if err != nil {
@@ -104,7 +104,7 @@ func (p *cluster) watchDeploy(ctx context.Context, generation int) (io.ReadClose
 	}
 	req.Header.Set("Content-Type", "application/connect+json")
 	req.Header.Set("Connect-Protocol-Version", "1")
-	resp, err := p.apiClient().Do(req)
+	resp, err := c.apiClient().Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("cannot watch the deployment: %w", err)
 	}
@@ -116,10 +116,10 @@ func (p *cluster) watchDeploy(ctx context.Context, generation int) (io.ReadClose
 }
 
 // apiClient returns an HTTP client that connects to the cluster's API socket.
-func (p *cluster) apiClient() *http.Client {
+func (c *cluster) apiClient() *http.Client {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer
-		return d.DialContext(ctx, "unix", filepath.Join(p.data, "api.sock"))
+		return d.DialContext(ctx, "unix", filepath.Join(c.data, "api.sock"))
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 }

@@ -55,7 +55,7 @@ func benchEvaluate(ctx context.Context, b *bench) (*section, error) {
 			if err != nil {
 				return nil, err
 			}
-			cells = append(cells, formatMedianRange(scaled(all, row.scale), row.format))
+			cells = append(cells, formatMedianRange(multiplyEach(all, row.scale), row.format))
 			if size == targetSizeSuffix && row.meetsTarget(median(all)) {
 				met = "yes"
 			}

@@ -75,9 +75,9 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult("one pass over 1,000 unchanged services", formatMedianRange(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+formatMillis(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
+	t.addResult("one pass over 1,000 unchanged services", formatMedianRange(multiplyEach(thousand, 1e-6), "%.1f ms"), "≤ "+formatMillis(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
 	grown := table{head: []string{"growth", "measured"}}
-	grown.addRow("one pass over 10,000", formatMedianRange(scaled(tenfold, 1e-6), "%.1f ms"))
+	grown.addRow("one pass over 10,000", formatMedianRange(multiplyEach(tenfold, 1e-6), "%.1f ms"))
 	grown.addRow("10,000 / 1,000 (10 is linear)", fmt.Sprintf("%.1f", median(tenfold)/median(thousand)))
 	return &section{tables: []table{t, grown}}, nil
 }
@@ -103,7 +103,7 @@ func benchStoreCommits(ctx context.Context, b *bench) (*section, error) {
 	return &section{tables: []table{t}, notes: []string{"Each commit writes one 400-byte document to SQLite with `synchronous=FULL` and is durable when it returns."}}, nil
 }
 
-func scaled(values []float64, factor float64) []float64 {
+func multiplyEach(values []float64, factor float64) []float64 {
 	out := make([]float64, len(values))
 	for i, v := range values {
 		out[i] = v * factor
@@ -137,7 +137,7 @@ func benchRelayMemory(ctx context.Context, b *bench) (*section, error) {
 				met = "yes"
 			}
 		}
-		t.addRow(row.label, formatMedianRange(scaled(all, 1.0/1024), "%.1f KiB"), target, met)
+		t.addRow(row.label, formatMedianRange(multiplyEach(all, 1.0/1024), "%.1f KiB"), target, met)
 	}
 	return &section{tables: []table{t}}, nil
 }

@@ -76,17 +76,17 @@ func benchRouteRepair(ctx context.Context, b *bench) (*section, error) {
 
 // captureRouteTables routes traffic to each of the two deployed revisions in turn, and saves the first gateway's
 // route file each time. The corrupt files are later made from these copies.
-func (h *routeRepairBench) captureRouteTables(ctx context.Context) error {
-	h.routeFile = filepath.Join(h.data, "gateway", h.gateways[0].name, "routes")
+func (b *routeRepairBench) captureRouteTables(ctx context.Context) error {
+	b.routeFile = filepath.Join(b.data, "gateway", b.gateways[0].name, "routes")
 	for i := range 2 {
 		want := fmt.Sprintf("bench-%05d", i+1)
-		if _, _, err := h.rollback(ctx, want); err != nil {
+		if _, _, err := b.rollback(ctx, want); err != nil {
 			return err
 		}
-		err := h.await(ctx, "the route table to be persisted", func() bool {
-			text, err := os.ReadFile(h.routeFile)
-			h.tables[i] = string(text)
-			return err == nil && strings.Contains(h.tables[i], want)
+		err := b.await(ctx, "the route table to be persisted", func() bool {
+			text, err := os.ReadFile(b.routeFile)
+			b.tables[i] = string(text)
+			return err == nil && strings.Contains(b.tables[i], want)
 		})
 		if err != nil {
 			return err
@@ -127,24 +127,24 @@ type repairResult struct {
 }
 
 // measureRepair corrupts a route table, restarts the process that owns it, and times the repair.
-func (h *routeRepairBench) measureRepair(ctx context.Context, d corruption) (repairResult, error) {
-	if err := d.apply(ctx, h); err != nil {
+func (b *routeRepairBench) measureRepair(ctx context.Context, d corruption) (repairResult, error) {
+	if err := d.apply(ctx, b); err != nil {
 		return repairResult{}, err
 	}
 	select {
-	case <-h.done:
-		if err := h.startControl(ctx); err != nil {
+	case <-b.done:
+		if err := b.startControl(ctx); err != nil {
 			return repairResult{}, err
 		}
 	default:
-		if err := h.startGateway(ctx, h.gateways[0]); err != nil {
+		if err := b.startGateway(ctx, b.gateways[0]); err != nil {
 			return repairResult{}, err
 		}
 	}
 	const want = "bench-00002"
 	startedAt, found := time.Now(), repairResult{}
 	for right := 0; right < 10; {
-		switch h.servingRevision(ctx) {
+		switch b.servingRevision(ctx) {
 		case want:
 			right++
 			continue
@@ -157,8 +157,8 @@ func (h *routeRepairBench) measureRepair(ctx context.Context, d corruption) (rep
 			return found, errors.New("routes were not repaired within 30 s")
 		}
 	}
-	err := h.await(ctx, "the status to show the correct revision", func() bool {
-		ok, err := h.isServing(ctx, want)
+	err := b.await(ctx, "the status to show the correct revision", func() bool {
+		ok, err := b.isServing(ctx, want)
 		return ok && err == nil
 	})
 	found.elapsed = time.Since(startedAt)
@@ -167,9 +167,9 @@ func (h *routeRepairBench) measureRepair(ctx context.Context, d corruption) (rep
 
 // servingRevision returns the revision that the gateways route to. It returns "" if a request fails,
 // and both names if they disagree.
-func (h *routeRepairBench) servingRevision(ctx context.Context) string {
+func (b *routeRepairBench) servingRevision(ctx context.Context) string {
 	first := ""
-	for _, g := range h.gateways {
+	for _, g := range b.gateways {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+g.address+"/", nil)
 		if err != nil {
 			return ""

@@ -46,7 +46,7 @@ func benchResolverColdStart(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult("from Open to the first pick", formatMedianRange(scaled(all, 1e-6), "%.0f ms"), "≤ 50 ms", median(all) <= maxColdStart)
+	t.addResult("from Open to the first pick", formatMedianRange(multiplyEach(all, 1e-6), "%.0f ms"), "≤ 50 ms", median(all) <= maxColdStart)
 	return &section{tables: []table{t}, notes: []string{
 		"450 views with 60,000 endpoints in total, read from the page cache while the control plane is unreachable.",
 	}}, nil

@@ -64,13 +64,13 @@ func (b *bench) measureIdle(ctx context.Context, t *table) error {
 }
 
 // recordMemory lets the cluster idle, then adds its memory use to t as a labeled row.
-func (p *cluster) recordMemory(ctx context.Context, t *table, label string) error {
+func (c *cluster) recordMemory(ctx context.Context, t *table, label string) error {
 	select {
 	case <-time.After(idleFor):
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	kib, err := memoryKiB(p.pid(), "RssAnon")
+	kib, err := memoryKiB(c.pid(), "RssAnon")
 	if err != nil {
 		return err
 	}

@@ -95,35 +95,35 @@ func (b *bench) startFanout(ctx context.Context, program string, useFairlead boo
 }
 
 // send sends a command to the server and returns its response.
-func (c *fanoutProcesses) send(command string) (m fanoutResult, err error) {
-	if _, err := fmt.Fprintln(c.in, command); err != nil {
+func (p *fanoutProcesses) send(command string) (m fanoutResult, err error) {
+	if _, err := fmt.Fprintln(p.in, command); err != nil {
 		return m, fmt.Errorf("cannot send a command to the view server: %w", err)
 	}
-	if !c.out.Scan() {
+	if !p.out.Scan() {
 		return m, fmt.Errorf("the view server exited during %q", command)
 	}
-	return m, json.Unmarshal(c.out.Bytes(), &m)
+	return m, json.Unmarshal(p.out.Bytes(), &m)
 }
 
-func (c *fanoutProcesses) stop() {
-	c.server.Process.Kill() // it has no state to save
-	c.server.Wait()
-	if c.client != nil {
-		c.client.cmd.Process.Kill()
-		<-c.client.done
+func (p *fanoutProcesses) stop() {
+	p.server.Process.Kill() // it has no state to save
+	p.server.Wait()
+	if p.client != nil {
+		p.client.cmd.Process.Kill()
+		<-p.client.done
 	}
 }
 
-func (c *fanoutProcesses) kibPerSubscriber() float64 {
-	return float64(c.loadedKiB-c.baseKiB) / float64(c.subscribers)
+func (p *fanoutProcesses) kibPerSubscriber() float64 {
+	return float64(p.loadedKiB-p.baseKiB) / float64(p.subscribers)
 }
 
 // measureFailures fails and restores an endpoint n times, and returns the median of each measurement.
 // p99 and p999 are acknowledgement latencies in seconds.
-func (c *fanoutProcesses) measureFailures(n int) (p99, p999, bytesSent, cpuSeconds float64, err error) {
+func (p *fanoutProcesses) measureFailures(n int) (p99, p999, bytesSent, cpuSeconds float64, err error) {
 	var a, aa, bs, cs []float64
 	for range n {
-		m, err := c.send("fail")
+		m, err := p.send("fail")
 		if err != nil {
 			return 0, 0, 0, 0, err
 		}

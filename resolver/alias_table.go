@@ -65,12 +65,12 @@ func newAliasTable(endpoints []*lbEndpoint, weight func(i int) float64) aliasTab
 }
 
 // sample uses the given random bits to choose an entry by weight. The table must not be empty.
-func (d *aliasTable) sample(random uint64) *aliasEntry {
-	s := &d.entries[(random>>32)*uint64(len(d.entries))>>32]
+func (t *aliasTable) sample(random uint64) *aliasEntry {
+	s := &t.entries[(random>>32)*uint64(len(t.entries))>>32]
 	if uint32(random) <= s.threshold {
 		return s
 	}
-	return &d.entries[s.alias]
+	return &t.entries[s.alias]
 }
 
 // nextRandom derives a practically independent random number from x with SplitMix64.
@@ -87,13 +87,13 @@ const maxSamples = 4
 // pick draws two endpoints at random and returns the one with fewer in-flight requests per unit of
 // weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. It
 // returns nil if the table is empty or repeated draws find only ejected endpoints.
-func (d *aliasTable) pick(random uint64) *lbEndpoint {
-	if len(d.entries) == 0 {
+func (t *aliasTable) pick(random uint64) *lbEndpoint {
+	if len(t.entries) == 0 {
 		return nil
 	}
 	for range maxSamples {
 		next := nextRandom(random)
-		x, y := d.sample(random), d.sample(next)
+		x, y := t.sample(random), t.sample(next)
 		random = nextRandom(next)
 		xOut, yOut := x.stats.ejected.Load(), y.stats.ejected.Load()
 		switch {

@@ -65,7 +65,7 @@ const (
 )
 
 // recordOutcome adds one request's outcome to an endpoint's stats. A failure may eject the endpoint.
-func (p *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
+func (sb *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 	switch o {
 	case Good:
 		stats.ok.Add(1)
@@ -74,37 +74,37 @@ func (p *serviceBalancer) recordOutcome(stats *endpointStats, o Outcome) {
 		}
 	case Failed:
 		stats.failed.Add(1)
-		p.recordFailure(stats, 1, EjectedConsecutive)
+		sb.recordFailure(stats, 1, EjectedConsecutive)
 	case Refused:
 		stats.refused.Add(1)
 		stats.failed.Add(1)
-		p.recordFailure(stats, int32(p.ejection.ConsecutiveFailures+1)/2, EjectedRefused)
+		sb.recordFailure(stats, int32(sb.ejection.ConsecutiveFailures+1)/2, EjectedRefused)
 	case Stale:
-		p.maybeEject(stats, EjectedStale)
+		sb.maybeEject(stats, EjectedStale)
 	}
 }
 
 // recordFailure adds increment to an endpoint's count of consecutive failures. It tries to eject the
 // endpoint each time the count reaches or passes a multiple of Ejection.ConsecutiveFailures.
-func (p *serviceBalancer) recordFailure(stats *endpointStats, increment int32, reason EjectionReason) {
-	limit := int32(p.ejection.ConsecutiveFailures)
+func (sb *serviceBalancer) recordFailure(stats *endpointStats, increment int32, reason EjectionReason) {
+	limit := int32(sb.ejection.ConsecutiveFailures)
 	if now := stats.failureStreak.Add(increment); now/limit != (now-increment)/limit {
-		p.maybeEject(stats, reason)
+		sb.maybeEject(stats, reason)
 	}
 }
 
 // maybeEject ejects the failing endpoint that stats belongs to, if the [Ejection] limits allow it.
-func (p *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReason) {
-	if p.ejection.Disabled {
+func (sb *serviceBalancer) maybeEject(stats *endpointStats, reason EjectionReason) {
+	if sb.ejection.Disabled {
 		return
 	}
-	p.mu.Lock()
-	s := p.summarizeLocked()
-	ejected := p.tryEjectLocked(stats, reason, p.clock(), &s)
-	p.mu.Unlock()
+	sb.mu.Lock()
+	s := sb.summarizeLocked()
+	ejected := sb.tryEjectLocked(stats, reason, sb.clock(), &s)
+	sb.mu.Unlock()
 	if ejected {
-		p.dirty.Store(true)
-		p.requestRebuild()
+		sb.dirty.Store(true)
+		sb.requestRebuild()
 	}
 }
 
@@ -115,8 +115,8 @@ type endpointTotals struct {
 }
 
 // summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests.
-func (p *serviceBalancer) summarizeLocked() (s endpointTotals) {
-	for _, m := range p.endpoints {
+func (sb *serviceBalancer) summarizeLocked() (s endpointTotals) {
+	for _, m := range sb.endpoints {
 		if m.ejected.Load() {
 			s.ejected++
 			continue
@@ -128,44 +128,44 @@ func (p *serviceBalancer) summarizeLocked() (s endpointTotals) {
 }
 
 // tryEjectLocked ejects the endpoint that stats belongs to if the [Ejection] rules allow it, and
-// reports whether it did. It updates totals to match. now is the time since Open.
-func (p *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionReason, now time.Duration, totals *endpointTotals) bool {
+// reports whether it did. It updates totals to match.
+func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionReason, uptime time.Duration, totals *endpointTotals) bool {
 	if stats.ejected.Load() {
 		return false
 	}
 	own := stats.recentCounts()
 	others := totals.results.Minus(own)
-	limit := max(1, int(p.ejection.MaxFraction*float64(totals.active+totals.ejected)))
+	limit := max(1, int(sb.ejection.MaxFraction*float64(totals.active+totals.ejected)))
 	mustBeOutlier := reason == EjectedConsecutive || reason == EjectedRate
 	if totals.active <= 1 || totals.ejected >= limit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejectionCount) {
 		return false
 	}
-	if now-stats.restoredAt > p.ejectionDuration(stats.ejectionCount) {
+	if uptime-stats.restoredAt > sb.ejectionDuration(stats.ejectionCount) {
 		stats.ejectionCount = 0
 	}
-	stats.ejectReason, stats.ejectedUntil = reason, now+p.ejectionDuration(stats.ejectionCount)
+	stats.ejectReason, stats.ejectedUntil = reason, uptime+sb.ejectionDuration(stats.ejectionCount)
 	stats.ejectionCount++
 	stats.ejected.Store(true)
-	p.emit(Event{Kind: EndpointEjected, Service: p.service, Instance: stats.id, Reason: string(reason)})
+	sb.emit(Event{Kind: EndpointEjected, Service: sb.service, Instance: stats.id, Reason: string(reason)})
 	totals.active, totals.ejected, totals.results = totals.active-1, totals.ejected+1, others
-	p.ejections.Add(1)
+	sb.ejections.Add(1)
 	return true
 }
 
 // ejectionDuration returns how long to avoid a failing endpoint. Each prior ejection doubles it.
-func (p *serviceBalancer) ejectionDuration(priorEjections int) time.Duration {
-	return outlier.EjectionTime(priorEjections, p.ejection.BaseDuration, p.ejection.MaxDuration)
+func (sb *serviceBalancer) ejectionDuration(priorEjections int) time.Duration {
+	return outlier.EjectionTime(priorEjections, sb.ejection.BaseDuration, sb.ejection.MaxDuration)
 }
 
 // restoreExpiredLocked resumes using the endpoints whose ejection period has ended, and reports
-// whether there were any. now is the time elapsed since the resolver was opened.
-func (p *serviceBalancer) restoreExpiredLocked(now time.Duration) (changed bool) {
-	for _, m := range p.endpoints {
-		if m.ejected.Load() && now >= m.ejectedUntil {
-			m.failureStreak.Store(int32(p.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
-			m.recent, m.restoredAt = outlier.Counts{}, now
+// whether there were any.
+func (sb *serviceBalancer) restoreExpiredLocked(uptime time.Duration) (changed bool) {
+	for _, m := range sb.endpoints {
+		if m.ejected.Load() && uptime >= m.ejectedUntil {
+			m.failureStreak.Store(int32(sb.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
+			m.recent, m.restoredAt = outlier.Counts{}, uptime
 			m.ejected.Store(false)
-			p.emit(Event{Kind: EndpointReturned, Service: p.service, Instance: m.ID})
+			sb.emit(Event{Kind: EndpointReturned, Service: sb.service, Instance: m.ID})
 			changed = true
 		}
 	}
@@ -173,15 +173,15 @@ func (p *serviceBalancer) restoreExpiredLocked(now time.Duration) (changed bool)
 }
 
 // ejectByRateLocked ejects the endpoints whose recent failure rate reaches Ejection.FailureRate, and
-// reports whether it ejected any. now is the time since Open.
-func (p *serviceBalancer) ejectByRateLocked(now time.Duration) (changed bool) {
-	if p.ejection.Disabled {
+// reports whether it ejected any.
+func (sb *serviceBalancer) ejectByRateLocked(uptime time.Duration) (changed bool) {
+	if sb.ejection.Disabled {
 		return false
 	}
-	s := p.summarizeLocked()
-	for _, m := range p.endpoints {
+	s := sb.summarizeLocked()
+	for _, m := range sb.endpoints {
 		r := m.recent
-		if r.Total() >= float64(p.ejection.MinRequests) && r.FailureRate() >= p.ejection.FailureRate && p.tryEjectLocked(m.endpointStats, EjectedRate, now, &s) {
+		if r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate && sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
 			changed = true
 		}
 	}
@@ -197,12 +197,12 @@ type EjectedEndpoint struct {
 }
 
 // ejectedEndpoints returns the endpoints that this client has ejected, sorted by ID.
-func (p *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	now := p.clock()
+func (sb *serviceBalancer) ejectedEndpoints() []EjectedEndpoint {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	now := sb.clock()
 	var out []EjectedEndpoint
-	for _, m := range p.endpoints {
+	for _, m := range sb.endpoints {
 		if m.ejected.Load() {
 			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejectedUntil-now)})
 		}

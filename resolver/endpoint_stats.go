@@ -29,28 +29,28 @@ type endpointStats struct {
 	recent        outlier.Counts // successes and failures; older ones count for less
 	ejectedUntil  time.Duration  // measured from Open
 	ejectionCount int            // consecutive ejections; each doubles the duration
-	restoredAt    time.Duration  // when the last ejection expired
+	restoredAt    time.Duration  // resolver uptime at which the last ejection expired
 	ejectReason   EjectionReason
 }
 
 const endpointStatsSize = 128 // bytes: two cache lines
 
 // recentCounts returns the endpoint's recent successes and failures; older ones count for less.
-func (n *endpointStats) recentCounts() outlier.Counts {
-	return n.recent.Plus(outlier.Counts{OK: float64(n.ok.Load()), Failed: float64(n.failed.Load())})
+func (s *endpointStats) recentCounts() outlier.Counts {
+	return s.recent.Plus(outlier.Counts{OK: float64(s.ok.Load()), Failed: float64(s.failed.Load())})
 }
 
 // flush returns and resets the endpoint's request counts. It returns nil if there were no requests.
 // It also updates the recent counts on which ejection is based.
-func (n *endpointStats) flush() *pb.InstanceOutcomes {
-	n.recent = n.recent.Decayed()
-	if n.ok.Load() == 0 && n.failed.Load() == 0 {
+func (s *endpointStats) flush() *pb.InstanceOutcomes {
+	s.recent = s.recent.Decayed()
+	if s.ok.Load() == 0 && s.failed.Load() == 0 {
 		return nil
 	}
 	// Swap refused first, so that a concurrent update is seen as an ordinary failure.
-	r := &pb.InstanceOutcomes{Instance: n.id, Refused: n.refused.Swap(0), Ok: n.ok.Swap(0), Failed: n.failed.Swap(0)}
-	r.Refused, r.Bytes = min(r.Refused, r.Failed), n.bytes.Swap(0)
-	r.BusyMicros, r.Latency = n.timing.Flush()
-	n.recent = n.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
+	r := &pb.InstanceOutcomes{Instance: s.id, Refused: s.refused.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
+	r.Refused, r.Bytes = min(r.Refused, r.Failed), s.bytes.Swap(0)
+	r.BusyMicros, r.Latency = s.timing.Flush()
+	s.recent = s.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
 	return r
 }

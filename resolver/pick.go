@@ -215,10 +215,10 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 }
 
 // pickWithOptions chooses an endpoint from t that satisfies options.
-func (p *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbEndpoint, *PickError) {
+func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbEndpoint, *PickError) {
 	if len(t.endpoints) == 0 {
-		p.requests.unroutable.Add(1)
-		return nil, p.errs.noEndpoint
+		sb.requests.unroutable.Add(1)
+		return nil, sb.errs.noEndpoint
 	}
 	f := pickFilter{options: options}
 	required, retry := false, false
@@ -249,10 +249,10 @@ func (p *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbEn
 		m = t.pickFiltered(&f, requested)
 	}
 	if m == nil {
-		return nil, p.errs.noMatch
+		return nil, sb.errs.noMatch
 	}
-	if retry && !p.budget.tryAcquire() {
-		return nil, p.errs.retryBudget
+	if retry && !sb.budget.tryAcquire() {
+		return nil, sb.errs.retryBudget
 	}
 	return m, nil
 }

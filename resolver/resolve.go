@@ -141,9 +141,9 @@ func (r *Resolver) Status() Status {
 	return s
 }
 
-func (p *serviceBalancer) status(v ViewStatus) ServiceStatus {
-	s := ServiceStatus{ViewStatus: v, Ejected: p.ejectedEndpoints(), Ejections: p.ejections.Load()}
-	if t := p.currentTable(); t != nil {
+func (sb *serviceBalancer) status(v ViewStatus) ServiceStatus {
+	s := ServiceStatus{ViewStatus: v, Ejected: sb.ejectedEndpoints(), Ejections: sb.ejections.Load()}
+	if t := sb.currentTable(); t != nil {
 		s.Endpoints, s.Fallback = len(t.endpoints), t.fallback
 		if !t.fallback {
 			s.DegradedZones = degradedZones(t.view)

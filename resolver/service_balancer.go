@@ -35,7 +35,8 @@ type serviceBalancer struct {
 }
 
 // newServiceBalancer returns the balancer for one service. clock must return the time since Open.
-// requestRebuild is called after an ejection, and must schedule a call to rebuildIfDirty.
+// requestRebuild is called after an endpoint is ejected. It must schedule rebuildIfDirty, which
+// recomputes the load-balancing table.
 func newServiceBalancer(service string, cfg *Config, requests *requestCounters, clock func() time.Duration, requestRebuild func(), emit func(Event)) *serviceBalancer {
 	p := &serviceBalancer{
 		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
@@ -55,54 +56,54 @@ func newServiceBalancer(service string, cfg *Config, requests *requestCounters, 
 }
 
 // setView replaces the balancer's endpoints and weights with those in v.
-func (p *serviceBalancer) setView(v *view.Service) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if v == p.view {
+func (sb *serviceBalancer) setView(v *view.Service) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	if v == sb.view {
 		return
 	}
-	p.setViewLocked(v)
+	sb.setViewLocked(v)
 }
 
-func (p *serviceBalancer) setViewLocked(v *view.Service) {
-	p.view, p.endpoints = v, p.buildEndpointsLocked(v)
-	p.table.Store(newPickTable(v, p.endpoints, p.zone))
-	p.needsLoad.Store(false)
+func (sb *serviceBalancer) setViewLocked(v *view.Service) {
+	sb.view, sb.endpoints = v, sb.buildEndpointsLocked(v)
+	sb.table.Store(newPickTable(v, sb.endpoints, sb.zone))
+	sb.needsLoad.Store(false)
 }
 
 // loadTable returns the load-balancing table, first loading the view cached on disk if needed.
-func (p *serviceBalancer) loadTable() *pickTable {
-	if p.needsLoad.Load() {
-		p.load()
-		p.needsLoad.Store(false)
+func (sb *serviceBalancer) loadTable() *pickTable {
+	if sb.needsLoad.Load() {
+		sb.load()
+		sb.needsLoad.Store(false)
 	}
-	return p.table.Load()
+	return sb.table.Load()
 }
 
 // setInitialView applies v, the view cached on disk, unless the balancer already has a view.
-func (p *serviceBalancer) setInitialView(v *view.Service) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if v != nil && p.view == nil {
-		p.setViewLocked(v)
+func (sb *serviceBalancer) setInitialView(v *view.Service) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	if v != nil && sb.view == nil {
+		sb.setViewLocked(v)
 	}
 }
 
 // currentTable returns the load-balancing table, or nil if the endpoints are not yet known.
-func (p *serviceBalancer) currentTable() *pickTable {
-	if t := p.table.Load(); t != nil {
+func (sb *serviceBalancer) currentTable() *pickTable {
+	if t := sb.table.Load(); t != nil {
 		return t
 	}
-	return p.loadTable()
+	return sb.loadTable()
 }
 
 // buildEndpointsLocked returns v's endpoints in rotation, each with its existing request statistics.
 // Both v's endpoints and the balancer's must be sorted by ID.
-func (p *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
-	before := p.endpoints
+func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
+	before := sb.endpoints
 	storage := make([]lbEndpoint, v.InRotation())
 	var fresh []endpointStats
-	if len(before) == 0 && len(p.removedStats) == 0 { // allocate in bulk: hundreds of views may load at startup
+	if len(before) == 0 && len(sb.removedStats) == 0 { // allocate in bulk: hundreds of views may load at startup
 		fresh = make([]endpointStats, len(storage))
 	}
 	out := make([]*lbEndpoint, 0, len(storage))
@@ -112,7 +113,7 @@ func (p *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 			continue
 		}
 		for len(before) > 0 && before[0].ID < e.ID {
-			p.saveRemovedStats(before[0].endpointStats)
+			sb.saveRemovedStats(before[0].endpointStats)
 			before = before[1:]
 		}
 		m := &storage[len(out)]
@@ -123,21 +124,21 @@ func (p *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 			m.endpointStats = &fresh[len(out)]
 			m.endpointStats.id = e.ID
 		} else {
-			m.endpointStats = p.restoreOrCreateStats(e.ID)
+			m.endpointStats = sb.restoreOrCreateStats(e.ID)
 		}
 		out = append(out, m)
 	}
 	for _, m := range before {
-		p.saveRemovedStats(m.endpointStats)
+		sb.saveRemovedStats(m.endpointStats)
 	}
 	setEffectiveWeights(v, out)
 	return out
 }
 
 // restoreOrCreateStats returns the statistics saved when the instance was removed, or new ones.
-func (p *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
-	if n := p.removedStats[id]; n != nil {
-		delete(p.removedStats, id)
+func (sb *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
+	if n := sb.removedStats[id]; n != nil {
+		delete(sb.removedStats, id)
 		return n
 	}
 	return &endpointStats{id: id}
@@ -145,17 +146,17 @@ func (p *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
 
 // saveRemovedStats keeps the statistics of an endpoint that left the rotation. This lets its last
 // requests be reported, and keeps it ejected if it comes back.
-func (p *serviceBalancer) saveRemovedStats(stats *endpointStats) {
+func (sb *serviceBalancer) saveRemovedStats(stats *endpointStats) {
 	if stats.id != "" {
-		p.removedStats[stats.id] = stats
+		sb.removedStats[stats.id] = stats
 	}
 }
 
 // tick runs once a second to refill the retry budget, and to start and end ejections. It returns each
-// instance's request counts since the previous call. now is the time since Open.
-func (p *serviceBalancer) tick(now time.Duration) (outcomes []*pb.InstanceOutcomes) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// instance's request counts since the previous call.
+func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOutcomes) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
 	var requests uint64
 	flush := func(n *endpointStats) (active bool) {
 		r := n.flush()
@@ -163,47 +164,47 @@ func (p *serviceBalancer) tick(now time.Duration) (outcomes []*pb.InstanceOutcom
 			return false
 		}
 		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
-		p.requests.good.Add(uint64(r.GetOk()))
-		p.requests.failed.Add(uint64(r.GetFailed()))
+		sb.requests.good.Add(uint64(r.GetOk()))
+		sb.requests.failed.Add(uint64(r.GetFailed()))
 		if n.id != "" {
 			outcomes = append(outcomes, r)
 		}
 		return true
 	}
-	for _, m := range p.endpoints {
+	for _, m := range sb.endpoints {
 		flush(m.endpointStats)
 	}
-	for id, n := range p.removedStats {
-		if !flush(n) && n.inflight.Load() == 0 && (!n.ejected.Load() || now >= n.ejectedUntil) {
-			delete(p.removedStats, id)
+	for id, n := range sb.removedStats {
+		if !flush(n) && n.inflight.Load() == 0 && (!n.ejected.Load() || uptime >= n.ejectedUntil) {
+			delete(sb.removedStats, id)
 		}
 	}
-	p.budget.refill(requests)
-	if restored, ejected := p.restoreExpiredLocked(now), p.ejectByRateLocked(now); restored || ejected {
-		p.rebuildPickTableLocked()
+	sb.budget.refill(requests)
+	if restored, ejected := sb.restoreExpiredLocked(uptime), sb.ejectByRateLocked(uptime); restored || ejected {
+		sb.rebuildPickTableLocked()
 	}
 	return outcomes
 }
 
 // rebuildIfDirty recomputes the load-balancing table if an endpoint was ejected since it was built.
-func (p *serviceBalancer) rebuildIfDirty() {
-	if !p.dirty.Swap(false) {
+func (sb *serviceBalancer) rebuildIfDirty() {
+	if !sb.dirty.Swap(false) {
 		return
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.rebuildPickTableLocked()
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	sb.rebuildPickTableLocked()
 }
 
 // rebuildPickTableLocked recomputes the load-balancing table to reflect the current ejections.
-func (p *serviceBalancer) rebuildPickTableLocked() {
-	old := p.table.Load()
+func (sb *serviceBalancer) rebuildPickTableLocked() {
+	old := sb.table.Load()
 	if old == nil {
 		return
 	}
-	t := newPickTable(p.view, p.endpoints, p.zone)
+	t := newPickTable(sb.view, sb.endpoints, sb.zone)
 	t.fallback = old.fallback
-	p.table.Store(t)
+	sb.table.Store(t)
 }
 
 // degradedZones returns the zones in which the fraction guard is ignoring health, sorted by name.

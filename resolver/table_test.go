@@ -14,11 +14,11 @@ import (
 )
 
 // shares adds each endpoint's probability, multiplied by scale, to into.
-func (d *aliasTable) shares(scale float64, into map[string]float64) {
-	for _, s := range d.entries {
+func (t *aliasTable) shares(scale float64, into map[string]float64) {
+	for _, s := range t.entries {
 		own := (float64(s.threshold) + 1) / (1 << 32)
-		into[s.endpoint.ID] += scale * own / float64(len(d.entries))
-		into[d.entries[s.alias].endpoint.ID] += scale * (1 - own) / float64(len(d.entries))
+		into[s.endpoint.ID] += scale * own / float64(len(t.entries))
+		into[t.entries[s.alias].endpoint.ID] += scale * (1 - own) / float64(len(t.entries))
 	}
 }
 

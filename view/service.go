@@ -10,8 +10,8 @@ import (
 // the endpoints of the revisions in the service's route.
 type Service struct {
 	Name    string  `json:"name"`
-	Version Version `json:"version"`
-	Epoch   Epoch   `json:"epoch"`
+	Version Version `json:"version"` // orders the views of this service
+	Epoch   Epoch   `json:"epoch"`   // identifies the publishing leader; Version.Epoch is its Number
 	// Deleted is set if the service no longer exists, and Empty if it intentionally has no instances.
 	// If neither is set, clients distrust an empty Endpoints list and keep their previous endpoints.
 	Deleted bool `json:"deleted,omitempty"`
@@ -20,7 +20,7 @@ type Service struct {
 	Shed bool `json:"shed,omitempty"`
 	Attributes
 	Endpoints []Endpoint   `json:"endpoints,omitempty"` // sorted by ID
-	Zones     []ZoneStatus `json:"zones,omitempty"`     // sorted by group and zone
+	Zones     []ZoneStatus `json:"zones,omitempty"`     // sorted by request group and zone
 	// Removed lists the endpoints dropped by the update that produced this view, sorted by ID.
 	// It is empty if the view was received in full or read from disk.
 	Removed []Removal `json:"-"`

@@ -97,12 +97,12 @@ func (cmd *applyCmd) Run(c *invocation) error {
 
 // applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid
 // with ExitFailed if a submitted manifest has already changed a service.
-func (c *invocation) applyExitError(submitted []applyResult, err error) error {
+func (inv *invocation) applyExitError(submitted []applyResult, err error) error {
 	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
 	if err == nil || !written || exitCode(err) != ExitInvalid {
 		return err
 	}
-	reportError(c.env, err) // ExitInvalid would wrongly imply that nothing changed
+	reportError(inv.env, err) // ExitInvalid would wrongly imply that nothing changed
 	return exitError{ExitFailed}
 }
 
@@ -113,41 +113,41 @@ type applyResult struct {
 }
 
 // submitManifest uploads a manifest's executable, if any, and submits its deploy request.
-func (c *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, error) {
-	base, err := c.baseSettings(cl, d.Metadata.Name)
+func (inv *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, error) {
+	base, err := inv.baseSettings(cl, d.Metadata.Name)
 	if err != nil {
 		return applyResult{}, err
 	}
 	if d.executable != nil {
-		if err := c.upload(cl, d.executable); err != nil {
+		if err := inv.upload(cl, d.executable); err != nil {
 			return applyResult{}, err
 		}
 	}
 	d.request.ExpectedGeneration = base.GetGeneration()
-	resp, err := cl.Deploy(c.ctx, connect.NewRequest(d.request))
+	resp, err := cl.Deploy(inv.ctx, connect.NewRequest(d.request))
 	if err != nil {
 		return applyResult{}, apiError(err)
 	}
 	if text := resp.Msg.GetMessage(); text != "" {
-		fmt.Fprintf(c.env.Stderr, "%s: %s\n", d.Metadata.Name, sanitize(text))
+		fmt.Fprintf(inv.env.Stderr, "%s: %s\n", d.Metadata.Name, sanitize(text))
 	}
 	return applyResult{service: d.Metadata.Name, DeployResponse: resp.Msg}, nil
 }
 
 // printSubmitted lists the rollouts that were submitted before a later manifest failed.
-func (c *invocation) printSubmitted(submitted []applyResult) {
+func (inv *invocation) printSubmitted(submitted []applyResult) {
 	for _, a := range submitted {
 		if !a.GetUnchanged() {
-			fmt.Fprintf(c.env.Stderr, "generation %d of %s was already submitted and continues to roll out\n", a.GetGeneration(), a.service)
+			fmt.Fprintf(inv.env.Stderr, "generation %d of %s was already submitted and continues to roll out\n", a.GetGeneration(), a.service)
 		}
 	}
 }
 
-func (c *invocation) waitForApply(cl *client, result applyResult, wait waitFlags) error {
+func (inv *invocation) waitForApply(cl *client, result applyResult, wait waitFlags) error {
 	if result.GetUnchanged() {
-		return c.printUnchanged(cl, operation{service: result.service}, result.DeployResponse)
+		return inv.printUnchanged(cl, operation{service: result.service}, result.DeployResponse)
 	}
-	return c.waitFor(cl, operation{service: result.service, generation: result.GetGeneration(), verb: "deploy", wait: wait})
+	return inv.waitFor(cl, operation{service: result.service, generation: result.GetGeneration(), verb: "deploy", wait: wait})
 }
 
 // loadedManifest is a manifest and the local executable that it refers to, if any.

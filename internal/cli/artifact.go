@@ -140,15 +140,15 @@ func (a *artifact) fileChangedError() error {
 }
 
 // upload sends the artifact unless the server already has it. The server verifies the digest.
-func (c *invocation) upload(cl *client, a *artifact) error {
-	has, err := cl.HasArtifact(c.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: a.digest}))
+func (inv *invocation) upload(cl *client, a *artifact) error {
+	has, err := cl.HasArtifact(inv.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: a.digest}))
 	if err != nil {
 		return apiError(err)
 	}
 	if has.Msg.GetPresent() {
 		return nil
 	}
-	s := cl.UploadArtifact(c.ctx)
+	s := cl.UploadArtifact(inv.ctx)
 	header := &fairleadv1.ArtifactHeader{Digest: a.digest, Size: a.state.size, FileName: a.path}
 	err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: header}})
 	var state fileState

@@ -174,17 +174,17 @@ func Run(ctx context.Context, env Env) int {
 
 // run runs the selected command. It connects to the API first if the command's Run method takes a
 // *client. Other commands call dial themselves if they need a connection.
-func (c *invocation) run(kctx *kong.Context) error {
+func (inv *invocation) run(kctx *kong.Context) error {
 	var cl *client
 	var dialErr error
 	err := kctx.BindToProvider(func() (*client, error) {
-		cl, dialErr = c.dial()
+		cl, dialErr = inv.dial()
 		return cl, dialErr
 	})
 	if err != nil {
 		return err
 	}
-	err = kctx.Run(c)
+	err = kctx.Run(inv)
 	if cl != nil {
 		cl.close()
 	}

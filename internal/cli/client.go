@@ -44,18 +44,18 @@ type client struct {
 
 // dial connects to --api if it is set. Otherwise it tries the socket in the data directory and then
 // DefaultAPI.
-func (c *invocation) dial() (*client, error) {
-	if api := c.opts.API; api != "" {
+func (inv *invocation) dial() (*client, error) {
+	if api := inv.opts.API; api != "" {
 		if path, ok := socketPath(api); ok {
-			return c.dialSocket(path)
+			return inv.dialSocket(path)
 		}
-		return c.dialTLS(api)
+		return inv.dialTLS(api)
 	}
-	cl, err := c.dialSocket(filepath.Join(c.opts.Data, options.SocketName))
+	cl, err := inv.dialSocket(filepath.Join(inv.opts.Data, options.SocketName))
 	if err == nil {
 		return cl, nil
 	}
-	remote, tlsErr := c.dialTLS(DefaultAPI)
+	remote, tlsErr := inv.dialTLS(DefaultAPI)
 	if tlsErr == nil {
 		return remote, nil
 	}
@@ -72,9 +72,9 @@ func socketPath(api string) (string, bool) {
 	return api, strings.Contains(api, "/")
 }
 
-func (c *invocation) dialSocket(path string) (*client, error) {
+func (inv *invocation) dialSocket(path string) (*client, error) {
 	dial := func(ctx context.Context) (net.Conn, error) { return unixsocket.Dial(ctx, path) }
-	probe, err := dial(c.ctx)
+	probe, err := dial(inv.ctx)
 	if err != nil {
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API: %w", err)}
 	}
@@ -88,25 +88,25 @@ func (c *invocation) dialSocket(path string) (*client, error) {
 			return dial(ctx)
 		}
 	}}
-	return c.newClient(transport, "http://fairlead"), nil
+	return inv.newClient(transport, "http://fairlead"), nil
 }
 
-func (c *invocation) dialTLS(address string) (*client, error) {
-	cfg, err := identity.OperatorTLS(c.opts.Data)
+func (inv *invocation) dialTLS(address string) (*client, error) {
+	cfg, err := identity.OperatorTLS(inv.opts.Data)
 	if err != nil {
 		return nil, &unreachableError{err}
 	}
-	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(c.ctx, "tcp", address)
+	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API at %s: %w", address, err)}
 	}
 	_ = probe.Close() // only a reachability check
-	return c.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil
+	return inv.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil
 }
 
-func (c *invocation) newClient(t *http.Transport, baseURL string) *client {
+func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
-		fmt.Fprintln(c.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
+		fmt.Fprintln(inv.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
 	}}}
 	return &client{
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
@@ -127,11 +127,11 @@ type slowWarningTransport struct {
 	warn      func()
 }
 
-func (p *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") {
-		defer time.AfterFunc(p.threshold, p.warn).Stop()
+		defer time.AfterFunc(t.threshold, t.warn).Stop()
 	}
-	return p.next.RoundTrip(r)
+	return t.next.RoundTrip(r)
 }
 
 // unreachableError marks a failure to reach the API.

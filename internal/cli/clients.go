@@ -110,14 +110,14 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	return nil
 }
 
-func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
+func (inv *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 	if m.GetPublished() == "" {
-		c.out.line("no endpoints have been published for %s", m.GetService())
+		inv.out.line("no endpoints have been published for %s", m.GetService())
 		return
 	}
-	c.out.line("%s: endpoint list version %s, connected clients: %d", m.GetService(), versionCounter(m.GetPublished()), m.GetCallers())
+	inv.out.line("%s: endpoint list version %s, connected clients: %d", m.GetService(), versionCounter(m.GetPublished()), m.GetCallers())
 	if n := m.GetDisconnected(); n > 0 {
-		c.out.line("%s", c.out.colorize(red, fmt.Sprintf(
+		inv.out.line("%s", inv.out.colorize(red, fmt.Sprintf(
 			"Disconnected clients: %d of %d. They count as stale until they reconnect, for up to %s.",
 			n, n+m.GetCallers(), durationText(m.GetExpectedWithin()))))
 	}
@@ -125,8 +125,8 @@ func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 	for _, l := range m.GetLatencies() {
 		rows = append(rows, []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), upperBoundText(l.GetP50()), upperBoundText(l.GetP99()), upperBoundText(l.GetP999())})
 	}
-	c.out.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
-	c.out.line("")
+	inv.out.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
+	inv.out.line("")
 	rows = nil
 	for _, p := range m.GetObjectives() {
 		actual := "no data"
@@ -134,18 +134,18 @@ func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 			actual = fmt.Sprintf("%.4g%% of %d", 100*float64(p.GetInTime())/float64(p.GetDue()), p.GetDue())
 		}
 		if p.GetMissed() {
-			actual = c.out.colorize(red, "MISSED: "+actual)
+			actual = inv.out.colorize(red, "MISSED: "+actual)
 		}
 		rows = append(rows, []string{p.GetKind(), fmt.Sprintf("%g%% within %s", 100*p.GetTarget(), durationText(p.GetWithin())), actual})
 	}
-	c.out.printTable("CHANGE OBJECTIVE ACTUAL", rows)
-	c.out.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
+	inv.out.printTable("CHANGE OBJECTIVE ACTUAL", rows)
+	inv.out.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
 	if m.GetShedDelay() != nil {
-		c.out.line("%s", c.out.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
+		inv.out.line("%s", inv.out.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
 	}
 	if len(m.GetBehind()) > 0 {
-		c.out.line("\nOutdated clients:")
-		c.out.printSubscribers(m.GetBehind())
+		inv.out.line("\nOutdated clients:")
+		inv.out.printSubscribers(m.GetBehind())
 	}
 }
 

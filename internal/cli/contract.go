@@ -87,7 +87,7 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 
 // printRemovals lists the instances that were ejected in a replay of recorded evidence.
 // compareWithCurrent adds a column that shows whether the current health contract ejects them too.
-func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedRemoval, compareWithCurrent bool) {
+func (p *printer) printRemovals(heading string, removals []*fairleadv1.ReplayedEjection, compareWithCurrent bool) {
 	if len(removals) == 0 {
 		return
 	}
@@ -170,7 +170,7 @@ func (cmd *contractSetCmd) Run(c *invocation) error {
 	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), true)
 }
 
-func (c *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {
+func (inv *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {
 	m := &fairleadv1.HealthContract{}
-	return m, c.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m)
+	return m, inv.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m)
 }

@@ -118,8 +118,8 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 }
 
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
-func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service, error) {
-	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
+func (inv *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service, error) {
+	resp, err := cl.GetService(inv.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
 	if err = apiError(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
 	}
@@ -127,7 +127,7 @@ func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service,
 		return nil, err
 	}
 	if base := resp.Msg.GetLastSuccessful(); base != nil {
-		fmt.Fprintf(c.env.Stderr, "The previous rollout of %s has not succeeded. "+
+		fmt.Fprintf(inv.env.Stderr, "The previous rollout of %s has not succeeded. "+
 			"Starting from the settings of the last successful deploy.\n", name)
 		return base, nil
 	}

@@ -78,46 +78,46 @@ func (p *printer) printDrillWarnings(m *fairleadv1.PrepareDrillResponse) {
 }
 
 // confirmDrill asks whether to start the drill. It returns false if standard output is not a terminal.
-func (c *invocation) confirmDrill() bool {
-	if !c.out.terminal {
+func (inv *invocation) confirmDrill() bool {
+	if !inv.out.terminal {
 		return false
 	}
-	fmt.Fprint(c.out, "Start the drill? Type yes: ")
-	answer, err := bufio.NewReader(io.LimitReader(c.env.Stdin, 100)).ReadString('\n')
+	fmt.Fprint(inv.out, "Start the drill? Type yes: ")
+	answer, err := bufio.NewReader(io.LimitReader(inv.env.Stdin, 100)).ReadString('\n')
 	return err == nil && strings.TrimSpace(answer) == "yes"
 }
 
 // waitForDrill polls until the drill finishes. If the command is interrupted, it stops the drill.
-func (c *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
+func (inv *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state := ""
 	for {
 		select {
-		case <-c.ctx.Done():
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), 5*time.Second)
+		case <-inv.ctx.Done():
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), 5*time.Second)
 			defer cancel()
 			if _, err := cl.StopDrill(ctx, connect.NewRequest(&fairleadv1.StopDrillRequest{})); err != nil {
 				return nil, fmt.Errorf("interrupted, but cannot stop the drill; it will run for its full duration: %w", apiError(err))
 			}
-			return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", c.ctx.Err())
+			return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", inv.ctx.Err())
 		case <-tick.C:
 		}
-		resp, err := cl.GetDrill(c.ctx, connect.NewRequest(&fairleadv1.GetDrillRequest{}))
+		resp, err := cl.GetDrill(inv.ctx, connect.NewRequest(&fairleadv1.GetDrillRequest{}))
 		if err != nil {
-			if c.ctx.Err() != nil {
+			if inv.ctx.Err() != nil {
 				continue
 			}
 			return nil, fmt.Errorf("cannot get the drill's status (the drill continues and its result will be recorded): %w", apiError(err))
 		}
 		d := resp.Msg.GetDrill()
-		if d.GetState() != state && c.out.isTable() {
+		if d.GetState() != state && inv.out.isTable() {
 			state = d.GetState()
 			switch state {
 			case "outage":
-				c.out.line("Control plane suspended; connections closed: %d.", d.GetParticipants())
+				inv.out.line("Control plane suspended; connections closed: %d.", d.GetParticipants())
 			case "recovery":
-				c.out.line("Control plane resumed after %s.", durationText(d.GetElapsed()))
+				inv.out.line("Control plane resumed after %s.", durationText(d.GetElapsed()))
 			}
 		}
 		if d.GetState() == "finished" {

@@ -50,11 +50,11 @@ func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	return out
 }
 
-func (c *invocation) listServices(cl *client) error {
+func (inv *invocation) listServices(cl *client) error {
 	req := &fairleadv1.ListServicesRequest{}
-	return callAndPrint(c, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
+	return callAndPrint(inv, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 {
-			c.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
+			inv.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
 			return
 		}
 		var rows [][]string
@@ -64,7 +64,7 @@ func (c *invocation) listServices(cl *client) error {
 				orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
 			})
 		}
-		c.out.printTable("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
+		inv.out.printTable("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
 	})
 }
 

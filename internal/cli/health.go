@@ -86,15 +86,15 @@ func (cmd *declineEjectionsCmd) Run(c *invocation, cl *client) error {
 
 // decideEjections submits an operator's decision on the unhealthy instances that the fraction guard
 // keeps in rotation. If accept is set, they are ejected.
-func (c *invocation) decideEjections(cl *client, f ejectionFlags, accept bool) error {
+func (inv *invocation) decideEjections(cl *client, f ejectionFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
-	return callAndPrint(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
-		c.out.printFractionGuards(f.Name, m.GetDecided())
+	return callAndPrint(inv, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
+		inv.out.printFractionGuards(f.Name, m.GetDecided())
 	})
 }
 
 // printFractionGuards prints a line for each request group and zone in which the fraction guard is active.
-func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.GuardState) {
+func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.FractionGuardStatus) {
 	for _, g := range guards {
 		zone := zoneText(g.GetZone())
 		p.line("guard     too few healthy instances of %s in %s (%d of %d) since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), fractionGuardEffectText(serviceName, g))
@@ -102,7 +102,7 @@ func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.G
 }
 
 // fractionGuardEffectText describes what an active fraction guard does with unhealthy instances.
-func fractionGuardEffectText(serviceName string, g *fairleadv1.GuardState) string {
+func fractionGuardEffectText(serviceName string, g *fairleadv1.FractionGuardStatus) string {
 	switch {
 	case g.GetMode() == "honor":
 		return "unhealthy instances are still removed (mode honor)"

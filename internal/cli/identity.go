@@ -99,12 +99,12 @@ const revocationCheckTimeout = 3 * time.Second
 
 // checkRevoked makes an API call with creds to find out whether they are revoked. On success, detail
 // is the address of the server that answered. On failure, revoked is nil and detail is the error.
-func (c *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detail string) {
-	addresses, err := c.serverAddresses()
+func (inv *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detail string) {
+	addresses, err := inv.serverAddresses()
 	if err != nil {
 		return nil, err.Error()
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, revocationCheckTimeout)
+	ctx, cancel := context.WithTimeout(inv.ctx, revocationCheckTimeout)
 	defer cancel()
 	for _, address := range addresses {
 		transport := &http.Transport{TLSClientConfig: creds.TLS("control"), ForceAttemptHTTP2: true}
@@ -121,11 +121,11 @@ func (c *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detail 
 }
 
 // serverAddresses returns the control-plane addresses, preferring --api to FAIRLEAD_SERVERS.
-func (c *invocation) serverAddresses() ([]string, error) {
-	if servers := c.env.Getenv("FAIRLEAD_SERVERS"); c.opts.API == "" && servers != "" {
+func (inv *invocation) serverAddresses() ([]string, error) {
+	if servers := inv.env.Getenv("FAIRLEAD_SERVERS"); inv.opts.API == "" && servers != "" {
 		return strings.Split(servers, ","), nil
 	}
-	address, err := c.tlsAddress()
+	address, err := inv.tlsAddress()
 	return []string{address}, err
 }
 
@@ -207,29 +207,29 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 }
 
 // dialAs connects with the identity in dir, or as the operator if dir is empty.
-func (c *invocation) dialAs(dir string) (*client, error) {
+func (inv *invocation) dialAs(dir string) (*client, error) {
 	if dir == "" {
-		return c.dial()
+		return inv.dial()
 	}
 	creds, err := credential.Open(dir)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	address, err := c.tlsAddress()
+	address, err := inv.tlsAddress()
 	if err != nil {
 		return nil, err
 	}
-	if err := c.checkReachable(creds, address); err != nil {
+	if err := inv.checkReachable(creds, address); err != nil {
 		return nil, err
 	}
-	return c.newClient(&http.Transport{TLSClientConfig: creds.TLS("control")}, "https://"+address), nil
+	return inv.newClient(&http.Transport{TLSClientConfig: creds.TLS("control")}, "https://"+address), nil
 }
 
 // tlsAddress returns the TCP address of the control plane's API.
-func (c *invocation) tlsAddress() (string, error) {
+func (inv *invocation) tlsAddress() (string, error) {
 	// The file exists only on a machine that runs the control plane.
-	local, _ := os.ReadFile(filepath.Join(c.opts.Data, options.AddressFile))
-	api := cmp.Or(c.opts.API, strings.TrimSpace(string(local)), DefaultAPI)
+	local, _ := os.ReadFile(filepath.Join(inv.opts.Data, options.AddressFile))
+	api := cmp.Or(inv.opts.API, strings.TrimSpace(string(local)), DefaultAPI)
 	if path, ok := socketPath(api); ok {
 		return "", errcode.New(errcode.Invalid, "set the control-plane address with --api HOST:PORT", "cannot use socket %s: authenticating with an identity requires TLS", path)
 	}
@@ -237,8 +237,8 @@ func (c *invocation) tlsAddress() (string, error) {
 }
 
 // checkReachable verifies that a TLS connection to the control plane can be established.
-func (c *invocation) checkReachable(creds *credential.Dir, address string) error {
-	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: creds.TLS("control")}).DialContext(c.ctx, "tcp", address)
+func (inv *invocation) checkReachable(creds *credential.Dir, address string) error {
+	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: creds.TLS("control")}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
 		return &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
 	}

@@ -43,32 +43,32 @@ func signalsText(c *fairleadv1.Confidence) string {
 }
 
 // explainInstance prints an instance's verdict and the evidence that led to it.
-func (c *invocation) explainInstance(cl *client, service, instance string) error {
+func (inv *invocation) explainInstance(cl *client, service, instance string) error {
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
-	return callAndPrint(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
+	return callAndPrint(inv, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
 		i := m.GetInstance()
-		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
+		inv.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), inv.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
 		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
 		if i.GetHostUnreachable() {
-			c.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")
+			inv.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")
 		}
 		if !serving || !i.GetHostUnreachable() {
-			c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
+			inv.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
 		}
 		for _, e := range m.GetEvidence() {
-			c.out.line("evidence  %s", e)
+			inv.out.line("evidence  %s", e)
 		}
 		if s := m.GetRequestStats(); s != nil {
-			c.out.line("requests  %s", requestStatsText(s))
+			inv.out.line("requests  %s", requestStatsText(s))
 		}
 		if serving && i.GetWeight() == 0 {
-			c.out.line("traffic   none; run `fairlead status %s` to check whether its revision receives traffic", m.GetService())
+			inv.out.line("traffic   none; run `fairlead status %s` to check whether its revision receives traffic", m.GetService())
 		} else {
-			c.out.line("next      %s", m.GetNext())
+			inv.out.line("next      %s", m.GetNext())
 		}
-		c.out.printFractionGuards(m.GetService(), m.GetGuards())
+		inv.out.printFractionGuards(m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
-			c.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))
+			inv.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))
 		}
 	})
 }

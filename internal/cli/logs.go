@@ -56,11 +56,11 @@ func (cmd *logsCmd) Run(c *invocation) error {
 
 // reconnectWithin redials the API for up to d and returns nil on timeout. It pauses first, to avoid a
 // busy loop when the server closes every stream immediately.
-func (c *invocation) reconnectWithin(d time.Duration) *client {
-	ctx, cancel := context.WithTimeout(c.ctx, d)
+func (inv *invocation) reconnectWithin(d time.Duration) *client {
+	ctx, cancel := context.WithTimeout(inv.ctx, d)
 	defer cancel()
 	retry.Sleep(ctx, reconnectDelay)
-	return c.reconnect(ctx)
+	return inv.reconnect(ctx)
 }
 
 // logReader prints log lines and suppresses duplicates after a reconnect.

@@ -63,8 +63,8 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 
 // readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of
 // document, such as "policy".
-func (c *invocation) readYAML(file, kind, hint string, m proto.Message) error {
-	text, _, err := fileFlag{file}.readBytes(c)
+func (inv *invocation) readYAML(file, kind, hint string, m proto.Message) error {
+	text, _, err := fileFlag{file}.readBytes(inv)
 	if err != nil {
 		return err
 	}

@@ -42,19 +42,19 @@ func (op operation) sagaKind() string {
 
 // waitFor prints an operation's progress until it finishes or --wait expires, reconnecting to the API
 // as needed.
-func (c *invocation) waitFor(cl *client, op operation) error {
+func (inv *invocation) waitFor(cl *client, op operation) error {
 	if op.wait.NoWait {
-		return c.out.printAccepted(op)
+		return inv.out.printAccepted(op)
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, op.wait.Wait)
+	ctx, cancel := context.WithTimeout(inv.ctx, op.wait.Wait)
 	defer cancel()
-	p := c.newProgressPrinter()
+	p := inv.newProgressPrinter()
 	var connErr error
 	warned := false
 	for ctx.Err() == nil {
-		result, err := c.watch(ctx, cl, op, p)
+		result, err := inv.watch(ctx, cl, op, p)
 		if result != nil {
-			return c.reportResult(cl, op, result)
+			return inv.reportResult(cl, op, result)
 		}
 		if ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			break // the server may reach the deadline first
@@ -69,13 +69,13 @@ func (c *invocation) waitFor(cl *client, op operation) error {
 		}
 		connErr = err
 		retry.Sleep(ctx, reconnectDelay)
-		if cl = c.reconnect(ctx); cl != nil {
+		if cl = inv.reconnect(ctx); cl != nil {
 			connErr = nil
 			defer cl.close()
 		}
 	}
 	p.clearLine()
-	if c.ctx.Err() != nil {
+	if inv.ctx.Err() != nil {
 		return fmt.Errorf("interrupted; the %s operation continues in the background (see `fairlead status %s`)", op.verb, op.service)
 	}
 	if connErr != nil {
@@ -110,9 +110,9 @@ func waitTimeoutError(op operation, step string) error {
 }
 
 // reconnect dials until it succeeds. It returns nil if ctx is done first.
-func (c *invocation) reconnect(ctx context.Context) *client {
+func (inv *invocation) reconnect(ctx context.Context) *client {
 	for ctx.Err() == nil {
-		if cl, err := c.dial(); err == nil {
+		if cl, err := inv.dial(); err == nil {
 			return cl
 		}
 		retry.Sleep(ctx, reconnectDelay)
@@ -124,7 +124,7 @@ func (c *invocation) reconnect(ctx context.Context) *client {
 const reconnectDelay = 200 * time.Millisecond
 
 // watch streams progress over one connection and returns the operation's result.
-func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *progressPrinter) (*fairleadv1.DeploymentResult, error) {
+func (inv *invocation) watch(ctx context.Context, cl *client, op operation, p *progressPrinter) (*fairleadv1.DeploymentResult, error) {
 	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.sagaKind()}))
 	if err != nil {
 		return nil, err
@@ -156,9 +156,9 @@ type progressPrinter struct {
 	currentStep string          // the running step and its message
 }
 
-func (c *invocation) newProgressPrinter() *progressPrinter {
-	p := &progressPrinter{out: c.out, stderr: &printer{Writer: c.env.Stderr}, shown: map[string]bool{}}
-	if !c.out.isTable() { // keep stdout machine-readable
+func (inv *invocation) newProgressPrinter() *progressPrinter {
+	p := &progressPrinter{out: inv.out, stderr: &printer{Writer: inv.env.Stderr}, shown: map[string]bool{}}
+	if !inv.out.isTable() { // keep stdout machine-readable
 		p.out = p.stderr
 	}
 	return p
@@ -208,72 +208,72 @@ func (p *progressPrinter) clearLine() {
 }
 
 // reportResult prints an operation's result and returns an exitError if it did not succeed.
-func (c *invocation) reportResult(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
-	if !c.out.isTable() {
-		if err := c.out.printProto(result); err != nil {
+func (inv *invocation) reportResult(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
+	if !inv.out.isTable() {
+		if err := inv.out.printProto(result); err != nil {
 			return err
 		}
 	}
 	sanitizeFields(result)
 	switch {
 	case result.GetOutcome() == "done":
-		return c.printSuccess(cl, op, result)
+		return inv.printOperationSuccess(cl, op, result)
 	case result.GetOutcome() == "deleted" && op.verb == "delete":
-		if c.out.isTable() {
-			c.out.line("%s deleted", op.service)
+		if inv.out.isTable() {
+			inv.out.line("%s deleted", op.service)
 		}
 		return nil
 	}
-	c.printFailure(op, result)
+	inv.printFailure(op, result)
 	return exitError{ExitFailed}
 }
 
-func (c *invocation) printSuccess(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
-	if !c.out.isTable() {
+func (inv *invocation) printOperationSuccess(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
+	if !inv.out.isTable() {
 		return nil
 	}
 	if op.verb == "pause" {
-		c.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
+		inv.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
 		return nil
 	}
-	c.out.line("%s", result.GetServing())
+	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
-		c.printURL(cl, op, result.GetUrl())
+		inv.printURL(cl, op, result.GetUrl())
 	}
 	if result.GetHint() != "" {
-		c.out.line("%s", result.GetHint())
+		inv.out.line("%s", result.GetHint())
 	}
 	return nil
 }
 
 // printUnchanged prints the result of a deploy that changed nothing.
-func (c *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
-	if !c.out.isTable() {
-		return c.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
+func (inv *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
+	if !inv.out.isTable() {
+		return inv.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
 	}
-	c.printURL(cl, op, resp.GetUrl())
+	inv.printURL(cl, op, resp.GetUrl())
 	return nil
 }
 
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve.
-func (c *invocation) printURL(cl *client, op operation, url string) {
+func (inv *invocation) printURL(cl *client, op operation, url string) {
 	host := naming.LocalHost(op.service)
 	if op.tag != "" {
 		tagged := op.tag + naming.TagSeparator + host
 		host, url = tagged, strings.Replace(url, host, tagged, 1)
 	}
-	c.out.line("%s", url)
-	info, err := cl.admin.GetInfo(c.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
+	inv.out.line("%s", url)
+	info, err := cl.admin.GetInfo(inv.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
 	// The deploy has succeeded, so a failed lookup is not an error.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {
-		c.out.line("curl -H 'Host: %s' %s", host, info.Msg.GetGatewayUrl())
+		inv.out.line("curl -H 'Host: %s' %s", host, info.Msg.GetGatewayUrl())
 	}
 }
 
 // printFailure explains a failed operation on standard error.
-func (c *invocation) printFailure(op operation, result *fairleadv1.DeploymentResult) {
-	err := &printer{Writer: c.env.Stderr}
+func (inv *invocation) printFailure(op operation, result *fairleadv1.DeploymentResult) {
+	err := &printer{Writer: inv.env.Stderr}
 	subject := op.verb + " of " + op.service
 	if result.GetRevision() != "" {
 		subject += " (" + result.GetRevision() + ")"

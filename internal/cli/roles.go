@@ -30,8 +30,8 @@ type logFlags struct {
 	Pprof     bool   `name:"pprof" help:"Serve /debug/pprof/ even if --ops is not a loopback address."`
 }
 
-func (c *invocation) processOptions(l logFlags) options.Process {
-	return options.Process{Data: c.opts.Data, Stdout: c.env.Stdout, Stderr: c.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
+func (inv *invocation) processOptions(l logFlags) options.Process {
+	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
 }
 
 type minReadyFlag struct {
@@ -63,8 +63,8 @@ type artifactsFlag struct {
 func (f artifactsFlag) limitBytes() int64 { return int64(f.MaxArtifacts) << 20 }
 
 // Validate rejects a --min-ready value that is not positive.
-func (d minReadyFlag) Validate() error {
-	if d.MinReady <= 0 {
+func (f minReadyFlag) Validate() error {
+	if f.MinReady <= 0 {
 		return errors.New("--min-ready must be positive")
 	}
 	return nil

@@ -89,13 +89,13 @@ func (cmd *staticDeleteCmd) Run(c *invocation, cl *client) error {
 	return c.setStaticService(cl, &fairleadv1.SetStaticServiceRequest{Service: cmd.Name})
 }
 
-func (c *invocation) setStaticService(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
-	return callAndPrint(c, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
+func (inv *invocation) setStaticService(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
+	return callAndPrint(inv, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
 		if len(req.GetEndpoints()) == 0 {
-			c.out.line("Deleted static service %s.", req.GetService())
+			inv.out.line("Deleted static service %s.", req.GetService())
 			return
 		}
-		c.out.printStaticServices(m.GetService())
+		inv.out.printStaticServices(m.GetService())
 	})
 }
 

@@ -98,20 +98,20 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 }
 
 // keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
-func (c *invocation) keepRegistered(cl *client, id string) error {
+func (inv *invocation) keepRegistered(cl *client, id string) error {
 	wait := leaseRenewInterval
-	for retry.Sleep(c.ctx, wait) {
-		_, err := cl.registry.RenewLease(c.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
+	for retry.Sleep(inv.ctx, wait) {
+		_, err := cl.registry.RenewLease(inv.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
 		switch {
 		case err == nil:
 			wait = leaseRenewInterval
-		case c.ctx.Err() != nil || isRetryable(err): // the control plane resets every lease's TTL after an outage
+		case inv.ctx.Err() != nil || isRetryable(err): // the control plane resets every lease's TTL after an outage
 			wait = leaseRetryDelay
 		default:
 			return apiError(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), deregisterTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), deregisterTimeout)
 	defer cancel()
 	_, err := cl.registry.Deregister(ctx, connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: id}))
 	return apiError(err)

@@ -47,7 +47,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 		p.line("warm           %s keeps running until %s for instant rollback", s.GetWarm(), formatTime(s.GetWarmUntil()))
 	}
 	p.printRoutes(s.GetRoutes(), s.GetService())
-	p.printMissingCredits(s.GetMissingCredits())
+	p.printStrandedCredits(s.GetMissingCredits())
 	if s.GetView() != "" {
 		p.line("endpoints      version %s, %s", versionCounter(s.GetView()), viewSubscribersText(s.GetSubscribers()))
 	}
@@ -82,7 +82,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 }
 
-func trafficText(shares []*fairleadv1.TrafficStatus) string {
+func trafficText(shares []*fairleadv1.TrafficShare) string {
 	var out []string
 	for _, t := range shares {
 		text := fmt.Sprintf("%s %d%%", t.GetRevision(), t.GetPercent())
@@ -131,8 +131,8 @@ func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
 	return g.GetName() + " for " + durationText(g.GetLastSeenAge())
 }
 
-// printMissingCredits warns about credits that are unusable because unreachable gateways hold them.
-func (p *printer) printMissingCredits(missing []*fairleadv1.MissingCredits) {
+// printStrandedCredits warns about credits that are unusable because unreachable gateways hold them.
+func (p *printer) printStrandedCredits(missing []*fairleadv1.StrandedCredits) {
 	for _, m := range missing {
 		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
 		if m.GetGatewayConnected() {
@@ -171,10 +171,10 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	}
 }
 
-func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus, traffic ...*fairleadv1.TrafficStatus) {
+func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus, traffic ...*fairleadv1.TrafficShare) {
 	var rows [][]string
 	for _, r := range revisions {
-		state, routed := r.GetState(), func(t *fairleadv1.TrafficStatus) bool { return t.GetRevision() == r.GetName() }
+		state, routed := r.GetState(), func(t *fairleadv1.TrafficShare) bool { return t.GetRevision() == r.GetName() }
 		if state == string(service.RevisionServing) && len(traffic) > 0 && !slices.ContainsFunc(traffic, routed) {
 			state = "standby"
 		}

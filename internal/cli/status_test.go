@@ -24,7 +24,7 @@ func TestStatus_PrintsGatewayAndHostProblems(t *testing.T) {
 			Traffic:     []*fairleadv1.RouteTraffic{{Revision: "shop-00002", Percent: 100}},
 			Unreachable: []*fairleadv1.UnreachableGateway{{Name: "gw-b", LastSeenAge: durationpb.New(192 * time.Second)}, {Name: "gw-c"}},
 		},
-		MissingCredits: []*fairleadv1.MissingCredits{
+		MissingCredits: []*fairleadv1.StrandedCredits{
 			{Gateway: "gw-a", Credits: 3, Total: 200, GatewayConnected: true}, {Gateway: "gw-b", Credits: 30, Total: 200},
 		},
 		Deployment: &fairleadv1.DeploymentStatus{Kind: "scale", Attempt: 1, State: "done"},

@@ -82,11 +82,11 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }
 
-func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
+func (inv *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
 	sanitizeFields(choice)
-	out := c.out
+	out := inv.out
 	if !out.isTable() { // keep stdout machine-readable
-		out = &printer{Writer: c.env.Stderr}
+		out = &printer{Writer: inv.env.Stderr}
 	}
 	plan := "the revision will be started before traffic moves"
 	if choice.GetWarm() {

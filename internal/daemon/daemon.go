@@ -145,13 +145,13 @@ func startTask(ctx context.Context, f func(context.Context) error) *task {
 }
 
 // stop cancels the task, waits for it and returns its error. It does nothing on a nil task.
-func (r *task) stop() error {
-	if r == nil {
+func (t *task) stop() error {
+	if t == nil {
 		return nil
 	}
-	r.cancel()
-	<-r.done
-	return r.err
+	t.cancel()
+	<-t.done
+	return t.err
 }
 
 // setCloseOnExec marks all file descriptors above stderr close-on-exec. Otherwise an instance could

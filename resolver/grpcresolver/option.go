@@ -38,21 +38,21 @@ type resolverBuilder struct {
 	retries Retries
 }
 
-func (s *resolverBuilder) Scheme() string { return Scheme }
+func (b *resolverBuilder) Scheme() string { return Scheme }
 
 // Build starts sending the target's endpoints to cc.
-func (s *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
+func (b *resolverBuilder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
 	service := target.Endpoint()
 	if service == "" || target.URL.Host != "" {
 		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
 	}
-	config := cc.ParseServiceConfig(s.retries.serviceConfig())
+	config := cc.ParseServiceConfig(b.retries.serviceConfig())
 	if config.Err != nil {
 		return nil, config.Err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &serviceWatcher{builder: s, service: service, cc: cc, baseState: grpcresolver.State{
-		ServiceConfig: config, Attributes: attributes.New(targetAttrKey{}, &serviceTarget{s, service}),
+	w := &serviceWatcher{builder: b, service: service, cc: cc, baseState: grpcresolver.State{
+		ServiceConfig: config, Attributes: attributes.New(targetAttrKey{}, &serviceTarget{b, service}),
 	}, cancel: cancel}
 	w.running.Go(func() { w.forwardUpdates(ctx) })
 	return w, nil

@@ -40,7 +40,7 @@ func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Opti
 }
 
 // serviceConfig returns the gRPC service config with the balancer and retry policy.
-func (t Retries) serviceConfig() string {
+func (r Retries) serviceConfig() string {
 	type name struct {
 		Service string `json:"service"`
 		Method  string `json:"method,omitempty"`
@@ -60,9 +60,9 @@ func (t Retries) serviceConfig() string {
 		LoadBalancing []map[string]struct{} `json:"loadBalancingConfig"`
 		Methods       []method              `json:"methodConfig,omitempty"`
 	}{LoadBalancing: []map[string]struct{}{{balancerName: {}}}}
-	attempts := cmp.Or(t.Attempts, 2)
+	attempts := cmp.Or(r.Attempts, 2)
 	m := method{RetryPolicy: policy{min(max(attempts, 2), 5), "0.01s", "0.1s", 2, []string{"UNAVAILABLE"}}}
-	for _, full := range t.Idempotent {
+	for _, full := range r.Idempotent {
 		s, one, _ := strings.Cut(strings.TrimPrefix(full, "/"), "/")
 		m.Name = append(m.Name, name{s, one})
 	}
@@ -82,19 +82,19 @@ type rpcAttempts struct {
 }
 
 // recordFailure excludes the picked endpoint from later attempts.
-func (c *rpcAttempts) recordFailure(pick *resolver.Pick) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.exclusions = append(c.exclusions, pick.Exclude())
+func (a *rpcAttempts) recordFailure(pick *resolver.Pick) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.exclusions = append(a.exclusions, pick.Exclude())
 }
 
 // retryOptions returns the pick options for the next attempt, or nil if no attempt has failed. The
 // first option is [resolver.Retry], and the others exclude the failed endpoints.
-func (c *rpcAttempts) retryOptions() []resolver.Option {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.exclusions) == 0 {
+func (a *rpcAttempts) retryOptions() []resolver.Option {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.exclusions) == 0 {
 		return nil
 	}
-	return append([]resolver.Option{resolver.Retry()}, c.exclusions...)
+	return append([]resolver.Option{resolver.Retry()}, a.exclusions...)
 }

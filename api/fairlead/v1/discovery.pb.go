@@ -139,8 +139,8 @@ type ListInstancesResponse struct {
 	// False if this replica is not the leader or has no health data yet.
 	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
 	// The active fraction guards.
-	Guards        []*GuardState  `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
-	Health        *ServiceHealth `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	Guards        []*FractionGuardStatus `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
+	Health        *ServiceHealth         `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,7 +196,7 @@ func (x *ListInstancesResponse) GetObserving() bool {
 	return false
 }
 
-func (x *ListInstancesResponse) GetGuards() []*GuardState {
+func (x *ListInstancesResponse) GetGuards() []*FractionGuardStatus {
 	if x != nil {
 		return x.Guards
 	}
@@ -210,9 +210,9 @@ func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
-// GuardState describes a fraction guard that is active because too few of a request group's
-// instances in a zone are healthy.
-type GuardState struct {
+// FractionGuardStatus describes a fraction guard that is active because too few of a request
+// group's instances in a zone are healthy.
+type FractionGuardStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Empty for the zones with fewer than three instances, which are checked together.
@@ -232,20 +232,20 @@ type GuardState struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GuardState) Reset() {
-	*x = GuardState{}
+func (x *FractionGuardStatus) Reset() {
+	*x = FractionGuardStatus{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GuardState) String() string {
+func (x *FractionGuardStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GuardState) ProtoMessage() {}
+func (*FractionGuardStatus) ProtoMessage() {}
 
-func (x *GuardState) ProtoReflect() protoreflect.Message {
+func (x *FractionGuardStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -257,68 +257,68 @@ func (x *GuardState) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GuardState.ProtoReflect.Descriptor instead.
-func (*GuardState) Descriptor() ([]byte, []int) {
+// Deprecated: Use FractionGuardStatus.ProtoReflect.Descriptor instead.
+func (*FractionGuardStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *GuardState) GetGroup() string {
+func (x *FractionGuardStatus) GetGroup() string {
 	if x != nil {
 		return x.Group
 	}
 	return ""
 }
 
-func (x *GuardState) GetZone() string {
+func (x *FractionGuardStatus) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *GuardState) GetMode() string {
+func (x *FractionGuardStatus) GetMode() string {
 	if x != nil {
 		return x.Mode
 	}
 	return ""
 }
 
-func (x *GuardState) GetCounted() int32 {
+func (x *FractionGuardStatus) GetCounted() int32 {
 	if x != nil {
 		return x.Counted
 	}
 	return 0
 }
 
-func (x *GuardState) GetInRotation() int32 {
+func (x *FractionGuardStatus) GetInRotation() int32 {
 	if x != nil {
 		return x.InRotation
 	}
 	return 0
 }
 
-func (x *GuardState) GetServed() int32 {
+func (x *FractionGuardStatus) GetServed() int32 {
 	if x != nil {
 		return x.Served
 	}
 	return 0
 }
 
-func (x *GuardState) GetDecision() string {
+func (x *FractionGuardStatus) GetDecision() string {
 	if x != nil {
 		return x.Decision
 	}
 	return ""
 }
 
-func (x *GuardState) GetDecidedBy() string {
+func (x *FractionGuardStatus) GetDecidedBy() string {
 	if x != nil {
 		return x.DecidedBy
 	}
 	return ""
 }
 
-func (x *GuardState) GetSince() *timestamppb.Timestamp {
+func (x *FractionGuardStatus) GetSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Since
 	}
@@ -611,7 +611,7 @@ type ExplainInstanceResponse struct {
 	View        string            `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
 	Subscribers []*ViewSubscriber `protobuf:"bytes,7,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
 	// The service's active fraction guards.
-	Guards []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
+	Guards []*FractionGuardStatus `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
 	// Absent if no requests were reported recently.
 	RequestStats *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
 	// The numbers from which the explanation and evidence texts are built.
@@ -701,7 +701,7 @@ func (x *ExplainInstanceResponse) GetSubscribers() []*ViewSubscriber {
 	return nil
 }
 
-func (x *ExplainInstanceResponse) GetGuards() []*GuardState {
+func (x *ExplainInstanceResponse) GetGuards() []*FractionGuardStatus {
 	if x != nil {
 		return x.Guards
 	}
@@ -4347,10 +4347,10 @@ type TestContractResponse struct {
 	// The number of recorded transitions that replaying the current contract reproduces.
 	Reproduced int32 `protobuf:"varint,8,opt,name=reproduced,proto3" json:"reproduced,omitempty"`
 	// The removals under the proposed contract, oldest first.
-	Removals []*ReplayedRemoval `protobuf:"bytes,9,rep,name=removals,proto3" json:"removals,omitempty"`
+	Removals []*ReplayedEjection `protobuf:"bytes,9,rep,name=removals,proto3" json:"removals,omitempty"`
 	// The removals under the current contract that the proposed one avoids.
-	AvoidedRemovals []*ReplayedRemoval   `protobuf:"bytes,10,rep,name=avoided_removals,json=avoidedRemovals,proto3" json:"avoided_removals,omitempty"`
-	Trips           []*ReplayedGuardTrip `protobuf:"bytes,11,rep,name=trips,proto3" json:"trips,omitempty"`
+	AvoidedRemovals []*ReplayedEjection `protobuf:"bytes,10,rep,name=avoided_removals,json=avoidedRemovals,proto3" json:"avoided_removals,omitempty"`
+	Trips           []*GuardActivation  `protobuf:"bytes,11,rep,name=trips,proto3" json:"trips,omitempty"`
 	// Why SetContract would reject the contract. Empty if it is safe.
 	UnsafeReason string `protobuf:"bytes,12,opt,name=unsafe_reason,json=unsafeReason,proto3" json:"unsafe_reason,omitempty"`
 	// Why there is too little evidence to rule out regressions. Empty if there is enough.
@@ -4445,21 +4445,21 @@ func (x *TestContractResponse) GetReproduced() int32 {
 	return 0
 }
 
-func (x *TestContractResponse) GetRemovals() []*ReplayedRemoval {
+func (x *TestContractResponse) GetRemovals() []*ReplayedEjection {
 	if x != nil {
 		return x.Removals
 	}
 	return nil
 }
 
-func (x *TestContractResponse) GetAvoidedRemovals() []*ReplayedRemoval {
+func (x *TestContractResponse) GetAvoidedRemovals() []*ReplayedEjection {
 	if x != nil {
 		return x.AvoidedRemovals
 	}
 	return nil
 }
 
-func (x *TestContractResponse) GetTrips() []*ReplayedGuardTrip {
+func (x *TestContractResponse) GetTrips() []*GuardActivation {
 	if x != nil {
 		return x.Trips
 	}
@@ -4480,7 +4480,7 @@ func (x *TestContractResponse) GetInconclusive() string {
 	return ""
 }
 
-type ReplayedRemoval struct {
+type ReplayedEjection struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Instance    string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	At          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
@@ -4492,20 +4492,20 @@ type ReplayedRemoval struct {
 	sizeCache        protoimpl.SizeCache
 }
 
-func (x *ReplayedRemoval) Reset() {
-	*x = ReplayedRemoval{}
+func (x *ReplayedEjection) Reset() {
+	*x = ReplayedEjection{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReplayedRemoval) String() string {
+func (x *ReplayedEjection) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReplayedRemoval) ProtoMessage() {}
+func (*ReplayedEjection) ProtoMessage() {}
 
-func (x *ReplayedRemoval) ProtoReflect() protoreflect.Message {
+func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4517,48 +4517,48 @@ func (x *ReplayedRemoval) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReplayedRemoval.ProtoReflect.Descriptor instead.
-func (*ReplayedRemoval) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReplayedEjection.ProtoReflect.Descriptor instead.
+func (*ReplayedEjection) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
-func (x *ReplayedRemoval) GetInstance() string {
+func (x *ReplayedEjection) GetInstance() string {
 	if x != nil {
 		return x.Instance
 	}
 	return ""
 }
 
-func (x *ReplayedRemoval) GetAt() *timestamppb.Timestamp {
+func (x *ReplayedEjection) GetAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.At
 	}
 	return nil
 }
 
-func (x *ReplayedRemoval) GetRule() string {
+func (x *ReplayedEjection) GetRule() string {
 	if x != nil {
 		return x.Rule
 	}
 	return ""
 }
 
-func (x *ReplayedRemoval) GetExplanation() string {
+func (x *ReplayedEjection) GetExplanation() string {
 	if x != nil {
 		return x.Explanation
 	}
 	return ""
 }
 
-func (x *ReplayedRemoval) GetAlsoUnderCurrent() bool {
+func (x *ReplayedEjection) GetAlsoUnderCurrent() bool {
 	if x != nil {
 		return x.AlsoUnderCurrent
 	}
 	return false
 }
 
-// ReplayedGuardTrip is an activation of the fraction guard under the proposed health contract.
-type ReplayedGuardTrip struct {
+// GuardActivation is an activation of the fraction guard under the proposed health contract.
+type GuardActivation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	Group string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
@@ -4571,20 +4571,20 @@ type ReplayedGuardTrip struct {
 	sizeCache        protoimpl.SizeCache
 }
 
-func (x *ReplayedGuardTrip) Reset() {
-	*x = ReplayedGuardTrip{}
+func (x *GuardActivation) Reset() {
+	*x = GuardActivation{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReplayedGuardTrip) String() string {
+func (x *GuardActivation) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReplayedGuardTrip) ProtoMessage() {}
+func (*GuardActivation) ProtoMessage() {}
 
-func (x *ReplayedGuardTrip) ProtoReflect() protoreflect.Message {
+func (x *GuardActivation) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4596,47 +4596,47 @@ func (x *ReplayedGuardTrip) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReplayedGuardTrip.ProtoReflect.Descriptor instead.
-func (*ReplayedGuardTrip) Descriptor() ([]byte, []int) {
+// Deprecated: Use GuardActivation.ProtoReflect.Descriptor instead.
+func (*GuardActivation) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
-func (x *ReplayedGuardTrip) GetAt() *timestamppb.Timestamp {
+func (x *GuardActivation) GetAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.At
 	}
 	return nil
 }
 
-func (x *ReplayedGuardTrip) GetGroup() string {
+func (x *GuardActivation) GetGroup() string {
 	if x != nil {
 		return x.Group
 	}
 	return ""
 }
 
-func (x *ReplayedGuardTrip) GetZone() string {
+func (x *GuardActivation) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *ReplayedGuardTrip) GetInRotation() int32 {
+func (x *GuardActivation) GetInRotation() int32 {
 	if x != nil {
 		return x.InRotation
 	}
 	return 0
 }
 
-func (x *ReplayedGuardTrip) GetCounted() int32 {
+func (x *GuardActivation) GetCounted() int32 {
 	if x != nil {
 		return x.Counted
 	}
 	return 0
 }
 
-func (x *ReplayedGuardTrip) GetAlsoUnderCurrent() bool {
+func (x *GuardActivation) GetAlsoUnderCurrent() bool {
 	if x != nil {
 		return x.AlsoUnderCurrent
 	}
@@ -5427,7 +5427,7 @@ func (x *DecideGuardRequest) GetAccept() bool {
 
 type DecideGuardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Decided       []*GuardState          `protobuf:"bytes,1,rep,name=decided,proto3" json:"decided,omitempty"`
+	Decided       []*FractionGuardStatus `protobuf:"bytes,1,rep,name=decided,proto3" json:"decided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5462,7 +5462,7 @@ func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
-func (x *DecideGuardResponse) GetDecided() []*GuardState {
+func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
 	if x != nil {
 		return x.Decided
 	}
@@ -5655,15 +5655,14 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
 	"\x14ListInstancesRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xef\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xf8\x01\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
-	"\tobserving\x18\x03 \x01(\bR\tobserving\x12/\n" +
-	"\x06guards\x18\x04 \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x122\n" +
-	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\x8a\x02\n" +
-	"\n" +
-	"GuardState\x12\x14\n" +
+	"\tobserving\x18\x03 \x01(\bR\tobserving\x128\n" +
+	"\x06guards\x18\x04 \x03(\v2 .fairlead.v1.FractionGuardStatusR\x06guards\x122\n" +
+	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\x93\x02\n" +
+	"\x13FractionGuardStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
 	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x18\n" +
@@ -5700,7 +5699,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
 	"\x16ExplainInstanceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xf6\x03\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xff\x03\n" +
 	"\x17ExplainInstanceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
 	"\binstance\x18\x02 \x01(\v2\x1b.fairlead.v1.InstanceHealthR\binstance\x12 \n" +
@@ -5708,8 +5707,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bevidence\x18\x04 \x03(\tR\bevidence\x12\x12\n" +
 	"\x04next\x18\x05 \x01(\tR\x04next\x12\x12\n" +
 	"\x04view\x18\x06 \x01(\tR\x04view\x12=\n" +
-	"\vsubscribers\x18\a \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x12/\n" +
-	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x12>\n" +
+	"\vsubscribers\x18\a \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x128\n" +
+	"\x06guards\x18\b \x03(\v2 .fairlead.v1.FractionGuardStatusR\x06guards\x12>\n" +
 	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
 	"\x10evidence_summary\x18\n" +
 	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\x12)\n" +
@@ -6040,20 +6039,20 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\brecorded\x18\a \x01(\x05R\brecorded\x12\x1e\n" +
 	"\n" +
 	"reproduced\x18\b \x01(\x05R\n" +
-	"reproduced\x128\n" +
-	"\bremovals\x18\t \x03(\v2\x1c.fairlead.v1.ReplayedRemovalR\bremovals\x12G\n" +
+	"reproduced\x129\n" +
+	"\bremovals\x18\t \x03(\v2\x1d.fairlead.v1.ReplayedEjectionR\bremovals\x12H\n" +
 	"\x10avoided_removals\x18\n" +
-	" \x03(\v2\x1c.fairlead.v1.ReplayedRemovalR\x0favoidedRemovals\x124\n" +
-	"\x05trips\x18\v \x03(\v2\x1e.fairlead.v1.ReplayedGuardTripR\x05trips\x12#\n" +
+	" \x03(\v2\x1d.fairlead.v1.ReplayedEjectionR\x0favoidedRemovals\x122\n" +
+	"\x05trips\x18\v \x03(\v2\x1c.fairlead.v1.GuardActivationR\x05trips\x12#\n" +
 	"\runsafe_reason\x18\f \x01(\tR\funsafeReason\x12\"\n" +
-	"\finconclusive\x18\r \x01(\tR\finconclusive\"\xbd\x01\n" +
-	"\x0fReplayedRemoval\x12\x1a\n" +
+	"\finconclusive\x18\r \x01(\tR\finconclusive\"\xbe\x01\n" +
+	"\x10ReplayedEjection\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04rule\x18\x03 \x01(\tR\x04rule\x12 \n" +
 	"\vexplanation\x18\x04 \x01(\tR\vexplanation\x12,\n" +
-	"\x12also_under_current\x18\x05 \x01(\bR\x10alsoUnderCurrent\"\xd2\x01\n" +
-	"\x11ReplayedGuardTrip\x12*\n" +
+	"\x12also_under_current\x18\x05 \x01(\bR\x10alsoUnderCurrent\"\xd0\x01\n" +
+	"\x0fGuardActivation\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1f\n" +
@@ -6112,9 +6111,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x16\n" +
-	"\x06accept\x18\x04 \x01(\bR\x06accept\"H\n" +
-	"\x13DecideGuardResponse\x121\n" +
-	"\adecided\x18\x01 \x03(\v2\x17.fairlead.v1.GuardStateR\adecided\"G\n" +
+	"\x06accept\x18\x04 \x01(\bR\x06accept\"Q\n" +
+	"\x13DecideGuardResponse\x12:\n" +
+	"\adecided\x18\x01 \x03(\v2 .fairlead.v1.FractionGuardStatusR\adecided\"G\n" +
 	"\vFieldChange\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x10\n" +
 	"\x03old\x18\x02 \x01(\tR\x03old\x12\x10\n" +
@@ -6184,7 +6183,7 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                     // 0: fairlead.v1.SyncState
 	(*ListInstancesRequest)(nil),       // 1: fairlead.v1.ListInstancesRequest
 	(*ListInstancesResponse)(nil),      // 2: fairlead.v1.ListInstancesResponse
-	(*GuardState)(nil),                 // 3: fairlead.v1.GuardState
+	(*FractionGuardStatus)(nil),        // 3: fairlead.v1.FractionGuardStatus
 	(*InstanceHealth)(nil),             // 4: fairlead.v1.InstanceHealth
 	(*Confidence)(nil),                 // 5: fairlead.v1.Confidence
 	(*ExplainInstanceRequest)(nil),     // 6: fairlead.v1.ExplainInstanceRequest
@@ -6237,8 +6236,8 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*RuntimeDifference)(nil),          // 53: fairlead.v1.RuntimeDifference
 	(*TestContractRequest)(nil),        // 54: fairlead.v1.TestContractRequest
 	(*TestContractResponse)(nil),       // 55: fairlead.v1.TestContractResponse
-	(*ReplayedRemoval)(nil),            // 56: fairlead.v1.ReplayedRemoval
-	(*ReplayedGuardTrip)(nil),          // 57: fairlead.v1.ReplayedGuardTrip
+	(*ReplayedEjection)(nil),           // 56: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),            // 57: fairlead.v1.GuardActivation
 	(*SetStaticServiceRequest)(nil),    // 58: fairlead.v1.SetStaticServiceRequest
 	(*SetStaticServiceResponse)(nil),   // 59: fairlead.v1.SetStaticServiceResponse
 	(*ListStaticServicesRequest)(nil),  // 60: fairlead.v1.ListStaticServicesRequest
@@ -6266,15 +6265,15 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	4,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
-	3,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
+	3,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	76,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	77,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
+	77,  // 3: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
 	77,  // 4: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	5,   // 5: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
 	78,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	4,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
 	79,  // 8: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	3,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
+	3,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	8,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
 	74,  // 11: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
 	78,  // 12: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
@@ -6348,11 +6347,11 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	78,  // 80: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
 	77,  // 81: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
 	77,  // 82: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedRemoval
-	56,  // 84: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedRemoval
-	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.ReplayedGuardTrip
-	77,  // 86: fairlead.v1.ReplayedRemoval.at:type_name -> google.protobuf.Timestamp
-	77,  // 87: fairlead.v1.ReplayedGuardTrip.at:type_name -> google.protobuf.Timestamp
+	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	56,  // 84: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	77,  // 86: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	77,  // 87: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
 	63,  // 88: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	62,  // 89: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
 	62,  // 90: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
@@ -6363,7 +6362,7 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	69,  // 95: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
 	70,  // 96: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
 	75,  // 97: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	3,   // 98: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.GuardState
+	3,   // 98: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
 	78,  // 99: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
 	78,  // 100: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
 	78,  // 101: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration

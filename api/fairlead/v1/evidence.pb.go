@@ -305,9 +305,9 @@ type ReportMergedRequest struct {
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The request and response bytes of all rows.
 	TrafficBytes uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
-	// The zone and revision names that MergedPart.caller and MergedGroup.caller index.
-	Callers       []string       `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
-	Groups        []*MergedGroup `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The zone and revision names that Subtotal.caller and ServiceSubtotal.caller index.
+	Callers       []string           `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
+	Groups        []*ServiceSubtotal `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,7 +384,7 @@ func (x *ReportMergedRequest) GetCallers() []string {
 	return nil
 }
 
-func (x *ReportMergedRequest) GetGroups() []*MergedGroup {
+func (x *ReportMergedRequest) GetGroups() []*ServiceSubtotal {
 	if x != nil {
 		return x.Groups
 	}
@@ -396,12 +396,12 @@ func (x *ReportMergedRequest) GetGroups() []*MergedGroup {
 type MergedOutcomes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	Total    *MergedPart            `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
+	Total    *Subtotal              `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
 	// The total, split by reporter. Reporters whose requests mostly failed appear in both zones and
 	// revisions; the rest are in healthy_callers. All three are absent if none mostly failed.
-	Zones          []*MergedPart `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
-	Revisions      []*MergedPart `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
-	HealthyCallers *MergedPart   `protobuf:"bytes,5,opt,name=healthy_callers,json=healthyCallers,proto3" json:"healthy_callers,omitempty"`
+	Zones          []*Subtotal `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
+	Revisions      []*Subtotal `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	HealthyCallers *Subtotal   `protobuf:"bytes,5,opt,name=healthy_callers,json=healthyCallers,proto3" json:"healthy_callers,omitempty"`
 	// Counts before the per-reporter caps.
 	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
@@ -449,28 +449,28 @@ func (x *MergedOutcomes) GetInstance() string {
 	return ""
 }
 
-func (x *MergedOutcomes) GetTotal() *MergedPart {
+func (x *MergedOutcomes) GetTotal() *Subtotal {
 	if x != nil {
 		return x.Total
 	}
 	return nil
 }
 
-func (x *MergedOutcomes) GetZones() []*MergedPart {
+func (x *MergedOutcomes) GetZones() []*Subtotal {
 	if x != nil {
 		return x.Zones
 	}
 	return nil
 }
 
-func (x *MergedOutcomes) GetRevisions() []*MergedPart {
+func (x *MergedOutcomes) GetRevisions() []*Subtotal {
 	if x != nil {
 		return x.Revisions
 	}
 	return nil
 }
 
-func (x *MergedOutcomes) GetHealthyCallers() *MergedPart {
+func (x *MergedOutcomes) GetHealthyCallers() *Subtotal {
 	if x != nil {
 		return x.HealthyCallers
 	}
@@ -505,34 +505,34 @@ func (x *MergedOutcomes) GetLatency() []uint64 {
 	return nil
 }
 
-// FailureSource sums one client identity's reports, counting only reports with failures.
-type FailureSource struct {
+// ClientFailures sums one client identity's reports, counting only reports with failures.
+type ClientFailures struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ROLE/NAME, from the reporter's certificate.
 	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
 	Results  uint64 `protobuf:"varint,2,opt,name=results,proto3" json:"results,omitempty"`
 	Failed   uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// As in MergedPart.
+	// As in Subtotal.
 	Compared      uint64 `protobuf:"varint,4,opt,name=compared,proto3" json:"compared,omitempty"`
 	Expected      uint64 `protobuf:"varint,5,opt,name=expected,proto3" json:"expected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FailureSource) Reset() {
-	*x = FailureSource{}
+func (x *ClientFailures) Reset() {
+	*x = ClientFailures{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FailureSource) String() string {
+func (x *ClientFailures) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FailureSource) ProtoMessage() {}
+func (*ClientFailures) ProtoMessage() {}
 
-func (x *FailureSource) ProtoReflect() protoreflect.Message {
+func (x *ClientFailures) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -544,48 +544,48 @@ func (x *FailureSource) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FailureSource.ProtoReflect.Descriptor instead.
-func (*FailureSource) Descriptor() ([]byte, []int) {
+// Deprecated: Use ClientFailures.ProtoReflect.Descriptor instead.
+func (*ClientFailures) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *FailureSource) GetIdentity() string {
+func (x *ClientFailures) GetIdentity() string {
 	if x != nil {
 		return x.Identity
 	}
 	return ""
 }
 
-func (x *FailureSource) GetResults() uint64 {
+func (x *ClientFailures) GetResults() uint64 {
 	if x != nil {
 		return x.Results
 	}
 	return 0
 }
 
-func (x *FailureSource) GetFailed() uint64 {
+func (x *ClientFailures) GetFailed() uint64 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *FailureSource) GetCompared() uint64 {
+func (x *ClientFailures) GetCompared() uint64 {
 	if x != nil {
 		return x.Compared
 	}
 	return 0
 }
 
-func (x *FailureSource) GetExpected() uint64 {
+func (x *ClientFailures) GetExpected() uint64 {
 	if x != nil {
 		return x.Expected
 	}
 	return 0
 }
 
-// MergedPart aggregates the outcomes from a subset of an instance's reporters.
-type MergedPart struct {
+// Subtotal aggregates the outcomes from a subset of an instance's reporters.
+type Subtotal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The reporters' zone or revision, as a 1-based index into ReportMergedRequest.callers. It is 0
 	// if the name is empty or did not fit.
@@ -601,27 +601,27 @@ type MergedPart struct {
 	// The failures expected among the compared outcomes at the peers' error rate, in thousandths.
 	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
 	// The identities that reported the most failures; at most 8.
-	Sources []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
+	Sources []*ClientFailures `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
 	// The failures in which the client gave up on an unresponsive instance.
 	Unanswered    uint32 `protobuf:"varint,10,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MergedPart) Reset() {
-	*x = MergedPart{}
+func (x *Subtotal) Reset() {
+	*x = Subtotal{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MergedPart) String() string {
+func (x *Subtotal) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MergedPart) ProtoMessage() {}
+func (*Subtotal) ProtoMessage() {}
 
-func (x *MergedPart) ProtoReflect() protoreflect.Message {
+func (x *Subtotal) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -633,87 +633,87 @@ func (x *MergedPart) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MergedPart.ProtoReflect.Descriptor instead.
-func (*MergedPart) Descriptor() ([]byte, []int) {
+// Deprecated: Use Subtotal.ProtoReflect.Descriptor instead.
+func (*Subtotal) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *MergedPart) GetCaller() uint32 {
+func (x *Subtotal) GetCaller() uint32 {
 	if x != nil {
 		return x.Caller
 	}
 	return 0
 }
 
-func (x *MergedPart) GetOk() uint32 {
+func (x *Subtotal) GetOk() uint32 {
 	if x != nil {
 		return x.Ok
 	}
 	return 0
 }
 
-func (x *MergedPart) GetFailed() uint32 {
+func (x *Subtotal) GetFailed() uint32 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *MergedPart) GetReporters() uint64 {
+func (x *Subtotal) GetReporters() uint64 {
 	if x != nil {
 		return x.Reporters
 	}
 	return 0
 }
 
-func (x *MergedPart) GetFailingReporters() uint64 {
+func (x *Subtotal) GetFailingReporters() uint64 {
 	if x != nil {
 		return x.FailingReporters
 	}
 	return 0
 }
 
-func (x *MergedPart) GetRefusedReporters() uint64 {
+func (x *Subtotal) GetRefusedReporters() uint64 {
 	if x != nil {
 		return x.RefusedReporters
 	}
 	return 0
 }
 
-func (x *MergedPart) GetCompared() uint32 {
+func (x *Subtotal) GetCompared() uint32 {
 	if x != nil {
 		return x.Compared
 	}
 	return 0
 }
 
-func (x *MergedPart) GetExpected() uint64 {
+func (x *Subtotal) GetExpected() uint64 {
 	if x != nil {
 		return x.Expected
 	}
 	return 0
 }
 
-func (x *MergedPart) GetSources() []*FailureSource {
+func (x *Subtotal) GetSources() []*ClientFailures {
 	if x != nil {
 		return x.Sources
 	}
 	return nil
 }
 
-func (x *MergedPart) GetUnanswered() uint32 {
+func (x *Subtotal) GetUnanswered() uint32 {
 	if x != nil {
 		return x.Unanswered
 	}
 	return 0
 }
 
-// MergedGroup aggregates a service's outcomes from the callers of one zone or revision.
-type MergedGroup struct {
+// ServiceSubtotal aggregates a service's outcomes from the callers of one zone or revision.
+type ServiceSubtotal struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Revision bool                   `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // Whether caller names a revision rather than a zone.
-	// As in MergedPart. A group with 0 only indicates that unnamed callers made requests.
+	// As in Subtotal. A group with 0 only indicates that unnamed callers made requests.
 	Caller  uint32 `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
 	Results uint64 `protobuf:"varint,4,opt,name=results,proto3" json:"results,omitempty"`
 	Failed  uint64 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
@@ -724,20 +724,20 @@ type MergedGroup struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MergedGroup) Reset() {
-	*x = MergedGroup{}
+func (x *ServiceSubtotal) Reset() {
+	*x = ServiceSubtotal{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MergedGroup) String() string {
+func (x *ServiceSubtotal) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MergedGroup) ProtoMessage() {}
+func (*ServiceSubtotal) ProtoMessage() {}
 
-func (x *MergedGroup) ProtoReflect() protoreflect.Message {
+func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -749,54 +749,54 @@ func (x *MergedGroup) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MergedGroup.ProtoReflect.Descriptor instead.
-func (*MergedGroup) Descriptor() ([]byte, []int) {
+// Deprecated: Use ServiceSubtotal.ProtoReflect.Descriptor instead.
+func (*ServiceSubtotal) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *MergedGroup) GetService() string {
+func (x *ServiceSubtotal) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *MergedGroup) GetRevision() bool {
+func (x *ServiceSubtotal) GetRevision() bool {
 	if x != nil {
 		return x.Revision
 	}
 	return false
 }
 
-func (x *MergedGroup) GetCaller() uint32 {
+func (x *ServiceSubtotal) GetCaller() uint32 {
 	if x != nil {
 		return x.Caller
 	}
 	return 0
 }
 
-func (x *MergedGroup) GetResults() uint64 {
+func (x *ServiceSubtotal) GetResults() uint64 {
 	if x != nil {
 		return x.Results
 	}
 	return 0
 }
 
-func (x *MergedGroup) GetFailed() uint64 {
+func (x *ServiceSubtotal) GetFailed() uint64 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *MergedGroup) GetReporters() uint64 {
+func (x *ServiceSubtotal) GetReporters() uint64 {
 	if x != nil {
 		return x.Reporters
 	}
 	return 0
 }
 
-func (x *MergedGroup) GetFailing() uint64 {
+func (x *ServiceSubtotal) GetFailing() uint64 {
 	if x != nil {
 		return x.Failing
 	}
@@ -1571,34 +1571,33 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vbusy_micros\x18\a \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
 	"\alatency\x18\b \x03(\x04R\alatency\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\x87\x02\n" +
+	"\x16ReportOutcomesResponse\"\x8b\x02\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
 	"\treporters\x18\x03 \x01(\rR\treporters\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12#\n" +
 	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x12\x18\n" +
-	"\acallers\x18\x06 \x03(\tR\acallers\x120\n" +
-	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\xf2\x02\n" +
+	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
+	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\"\xea\x02\n" +
 	"\x0eMergedOutcomes\x12\x1a\n" +
-	"\binstance\x18\x01 \x01(\tR\binstance\x12-\n" +
-	"\x05total\x18\x02 \x01(\v2\x17.fairlead.v1.MergedPartR\x05total\x12-\n" +
-	"\x05zones\x18\x03 \x03(\v2\x17.fairlead.v1.MergedPartR\x05zones\x125\n" +
-	"\trevisions\x18\x04 \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12@\n" +
-	"\x0fhealthy_callers\x18\x05 \x01(\v2\x17.fairlead.v1.MergedPartR\x0ehealthyCallers\x12\x1a\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x12+\n" +
+	"\x05total\x18\x02 \x01(\v2\x15.fairlead.v1.SubtotalR\x05total\x12+\n" +
+	"\x05zones\x18\x03 \x03(\v2\x15.fairlead.v1.SubtotalR\x05zones\x123\n" +
+	"\trevisions\x18\x04 \x03(\v2\x15.fairlead.v1.SubtotalR\trevisions\x12>\n" +
+	"\x0fhealthy_callers\x18\x05 \x01(\v2\x15.fairlead.v1.SubtotalR\x0ehealthyCallers\x12\x1a\n" +
 	"\brequests\x18\x06 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\a \x01(\rR\x06errors\x12\x1f\n" +
 	"\vbusy_micros\x18\b \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
-	"\alatency\x18\t \x03(\x04R\alatency\"\x95\x01\n" +
-	"\rFailureSource\x12\x1a\n" +
+	"\alatency\x18\t \x03(\x04R\alatency\"\x96\x01\n" +
+	"\x0eClientFailures\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x18\n" +
 	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1a\n" +
 	"\bcompared\x18\x04 \x01(\x04R\bcompared\x12\x1a\n" +
-	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xd2\x02\n" +
-	"\n" +
-	"MergedPart\x12\x16\n" +
+	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xd1\x02\n" +
+	"\bSubtotal\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\rR\x06caller\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\rR\x06failed\x12\x1c\n" +
@@ -1606,13 +1605,13 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x11failing_reporters\x18\x05 \x01(\x06R\x10failingReporters\x12+\n" +
 	"\x11refused_reporters\x18\x06 \x01(\x06R\x10refusedReporters\x12\x1a\n" +
 	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
-	"\bexpected\x18\b \x01(\x04R\bexpected\x124\n" +
-	"\asources\x18\t \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\x12\x1e\n" +
+	"\bexpected\x18\b \x01(\x04R\bexpected\x125\n" +
+	"\asources\x18\t \x03(\v2\x1b.fairlead.v1.ClientFailuresR\asources\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\n" +
 	" \x01(\rR\n" +
-	"unanswered\"\xc5\x01\n" +
-	"\vMergedGroup\x12\x18\n" +
+	"unanswered\"\xc9\x01\n" +
+	"\x0fServiceSubtotal\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\bR\brevision\x12\x16\n" +
 	"\x06caller\x18\x03 \x01(\rR\x06caller\x12\x18\n" +
@@ -1704,9 +1703,9 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*ReportOutcomesResponse)(nil), // 3: fairlead.v1.ReportOutcomesResponse
 	(*ReportMergedRequest)(nil),    // 4: fairlead.v1.ReportMergedRequest
 	(*MergedOutcomes)(nil),         // 5: fairlead.v1.MergedOutcomes
-	(*FailureSource)(nil),          // 6: fairlead.v1.FailureSource
-	(*MergedPart)(nil),             // 7: fairlead.v1.MergedPart
-	(*MergedGroup)(nil),            // 8: fairlead.v1.MergedGroup
+	(*ClientFailures)(nil),         // 6: fairlead.v1.ClientFailures
+	(*Subtotal)(nil),               // 7: fairlead.v1.Subtotal
+	(*ServiceSubtotal)(nil),        // 8: fairlead.v1.ServiceSubtotal
 	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
 	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
 	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
@@ -1724,12 +1723,12 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
-	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.MergedGroup
-	7,  // 3: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.MergedPart
-	7,  // 4: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.MergedPart
-	7,  // 5: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.MergedPart
-	7,  // 6: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.MergedPart
-	6,  // 7: fairlead.v1.MergedPart.sources:type_name -> fairlead.v1.FailureSource
+	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
+	7,  // 3: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
+	7,  // 4: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
+	7,  // 5: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
+	7,  // 6: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
+	6,  // 7: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
 	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
 	12, // 9: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
 	14, // 10: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat

@@ -459,8 +459,8 @@ type InstanceReport struct {
 	RevisionUid       string               `protobuf:"bytes,15,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	// The exit status and last log line of the slot's previous process. Empty if there was none or it
 	// was stopped deliberately.
-	PreviousExit    string             `protobuf:"bytes,16,opt,name=previous_exit,json=previousExit,proto3" json:"previous_exit,omitempty"`
-	StrandedCredits []*StrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
+	PreviousExit    string                     `protobuf:"bytes,16,opt,name=previous_exit,json=previousExit,proto3" json:"previous_exit,omitempty"`
+	StrandedCredits []*InstanceStrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
 	// Set if the host, rather than the release, caused the launch to fail.
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
 	// Unset if the instance has not reported through the host's instance API.
@@ -613,7 +613,7 @@ func (x *InstanceReport) GetPreviousExit() string {
 	return ""
 }
 
-func (x *InstanceReport) GetStrandedCredits() []*StrandedCredits {
+func (x *InstanceReport) GetStrandedCredits() []*InstanceStrandedCredits {
 	if x != nil {
 		return x.StrandedCredits
 	}
@@ -641,8 +641,8 @@ func (x *InstanceReport) GetAssignmentToken() string {
 	return ""
 }
 
-// StrandedCredits counts an instance's credits owned by a gateway that the host cannot reach.
-type StrandedCredits struct {
+// InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
+type InstanceStrandedCredits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Gateway       string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	Credits       int32                  `protobuf:"varint,2,opt,name=credits,proto3" json:"credits,omitempty"`
@@ -650,20 +650,20 @@ type StrandedCredits struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *StrandedCredits) Reset() {
-	*x = StrandedCredits{}
+func (x *InstanceStrandedCredits) Reset() {
+	*x = InstanceStrandedCredits{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *StrandedCredits) String() string {
+func (x *InstanceStrandedCredits) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*StrandedCredits) ProtoMessage() {}
+func (*InstanceStrandedCredits) ProtoMessage() {}
 
-func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
+func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -675,19 +675,19 @@ func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use StrandedCredits.ProtoReflect.Descriptor instead.
-func (*StrandedCredits) Descriptor() ([]byte, []int) {
+// Deprecated: Use InstanceStrandedCredits.ProtoReflect.Descriptor instead.
+func (*InstanceStrandedCredits) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *StrandedCredits) GetGateway() string {
+func (x *InstanceStrandedCredits) GetGateway() string {
 	if x != nil {
 		return x.Gateway
 	}
 	return ""
 }
 
-func (x *StrandedCredits) GetCredits() int32 {
+func (x *InstanceStrandedCredits) GetCredits() int32 {
 	if x != nil {
 		return x.Credits
 	}
@@ -2111,7 +2111,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xb4\x05\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xbc\x05\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2131,14 +2131,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"exitStatus\x12\x18\n" +
 	"\aadopted\x18\x0e \x01(\bR\aadopted\x12!\n" +
 	"\frevision_uid\x18\x0f \x01(\tR\vrevisionUid\x12#\n" +
-	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12G\n" +
-	"\x10stranded_credits\x18\x11 \x03(\v2\x1c.fairlead.v1.StrandedCreditsR\x0fstrandedCredits\x12\x1d\n" +
+	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12O\n" +
+	"\x10stranded_credits\x18\x11 \x03(\v2$.fairlead.v1.InstanceStrandedCreditsR\x0fstrandedCredits\x12\x1d\n" +
 	"\n" +
 	"host_error\x18\x13 \x01(\bR\thostError\x128\n" +
 	"\vself_report\x18\x14 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
 	"selfReport\x12)\n" +
-	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"E\n" +
-	"\x0fStrandedCredits\x12\x18\n" +
+	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"M\n" +
+	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
 	"\n" +
@@ -2251,36 +2251,36 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 
 var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_fairlead_v1_host_proto_goTypes = []any{
-	(*AttachRequest)(nil),         // 0: fairlead.v1.AttachRequest
-	(*HostHello)(nil),             // 1: fairlead.v1.HostHello
-	(*HostCapacity)(nil),          // 2: fairlead.v1.HostCapacity
-	(*HostLeaving)(nil),           // 3: fairlead.v1.HostLeaving
-	(*HostReport)(nil),            // 4: fairlead.v1.HostReport
-	(*InstanceReport)(nil),        // 5: fairlead.v1.InstanceReport
-	(*StrandedCredits)(nil),       // 6: fairlead.v1.StrandedCredits
-	(*SelfReport)(nil),            // 7: fairlead.v1.SelfReport
-	(*DependencyReport)(nil),      // 8: fairlead.v1.DependencyReport
-	(*CommandResult)(nil),         // 9: fairlead.v1.CommandResult
-	(*HostHeartbeat)(nil),         // 10: fairlead.v1.HostHeartbeat
-	(*AttachResponse)(nil),        // 11: fairlead.v1.AttachResponse
-	(*HostWelcome)(nil),           // 12: fairlead.v1.HostWelcome
-	(*HostRejection)(nil),         // 13: fairlead.v1.HostRejection
-	(*GatewayList)(nil),           // 14: fairlead.v1.GatewayList
-	(*GatewayAddress)(nil),        // 15: fairlead.v1.GatewayAddress
-	(*HostCommand)(nil),           // 16: fairlead.v1.HostCommand
-	(*PrepareCommand)(nil),        // 17: fairlead.v1.PrepareCommand
-	(*AssignCommand)(nil),         // 18: fairlead.v1.AssignCommand
-	(*StopCommand)(nil),           // 19: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),        // 20: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),            // 21: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),        // 22: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),               // 23: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),       // 24: fairlead.v1.SendLogResponse
-	(*FetchArtifactRequest)(nil),  // 25: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil), // 26: fairlead.v1.FetchArtifactResponse
-	(*Epoch)(nil),                 // 27: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
-	(*Template)(nil),              // 29: fairlead.v1.Template
+	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
+	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
+	(*HostCapacity)(nil),            // 2: fairlead.v1.HostCapacity
+	(*HostLeaving)(nil),             // 3: fairlead.v1.HostLeaving
+	(*HostReport)(nil),              // 4: fairlead.v1.HostReport
+	(*InstanceReport)(nil),          // 5: fairlead.v1.InstanceReport
+	(*InstanceStrandedCredits)(nil), // 6: fairlead.v1.InstanceStrandedCredits
+	(*SelfReport)(nil),              // 7: fairlead.v1.SelfReport
+	(*DependencyReport)(nil),        // 8: fairlead.v1.DependencyReport
+	(*CommandResult)(nil),           // 9: fairlead.v1.CommandResult
+	(*HostHeartbeat)(nil),           // 10: fairlead.v1.HostHeartbeat
+	(*AttachResponse)(nil),          // 11: fairlead.v1.AttachResponse
+	(*HostWelcome)(nil),             // 12: fairlead.v1.HostWelcome
+	(*HostRejection)(nil),           // 13: fairlead.v1.HostRejection
+	(*GatewayList)(nil),             // 14: fairlead.v1.GatewayList
+	(*GatewayAddress)(nil),          // 15: fairlead.v1.GatewayAddress
+	(*HostCommand)(nil),             // 16: fairlead.v1.HostCommand
+	(*PrepareCommand)(nil),          // 17: fairlead.v1.PrepareCommand
+	(*AssignCommand)(nil),           // 18: fairlead.v1.AssignCommand
+	(*StopCommand)(nil),             // 19: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 20: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 21: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 22: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 23: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 24: fairlead.v1.SendLogResponse
+	(*FetchArtifactRequest)(nil),    // 25: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 26: fairlead.v1.FetchArtifactResponse
+	(*Epoch)(nil),                   // 27: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 28: google.protobuf.Duration
+	(*Template)(nil),                // 29: fairlead.v1.Template
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -2292,7 +2292,7 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	2,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	5,  // 7: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
 	28, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.StrandedCredits
+	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	7,  // 10: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	8,  // 11: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
 	2,  // 12: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity

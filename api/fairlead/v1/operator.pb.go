@@ -656,7 +656,7 @@ type DeploymentResult struct {
 	// Classifies a failure; see DeploymentStatus.reason_code.
 	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The traffic split that the serving field describes.
-	Traffic       []*TrafficStatus `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Traffic       []*TrafficShare `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -761,7 +761,7 @@ func (x *DeploymentResult) GetReasonCode() string {
 	return ""
 }
 
-func (x *DeploymentResult) GetTraffic() []*TrafficStatus {
+func (x *DeploymentResult) GetTraffic() []*TrafficShare {
 	if x != nil {
 		return x.Traffic
 	}
@@ -1394,7 +1394,7 @@ type GetStatusResponse struct {
 	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"` // The last generation that was applied.
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
 	// The traffic split committed to the catalog.
-	Traffic    []*TrafficStatus  `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Traffic    []*TrafficShare   `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	Routes     *RoutesStatus     `protobuf:"bytes,6,opt,name=routes,proto3" json:"routes,omitempty"`
 	Revisions  []*RevisionStatus `protobuf:"bytes,7,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	Instances  []*InstanceStatus `protobuf:"bytes,8,rep,name=instances,proto3" json:"instances,omitempty"`
@@ -1414,7 +1414,7 @@ type GetStatusResponse struct {
 	// The revision that is kept running for a fast rollback.
 	Warm           string                 `protobuf:"bytes,17,opt,name=warm,proto3" json:"warm,omitempty"`
 	WarmUntil      *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=warm_until,json=warmUntil,proto3" json:"warm_until,omitempty"`
-	MissingCredits []*MissingCredits      `protobuf:"bytes,19,rep,name=missing_credits,json=missingCredits,proto3" json:"missing_credits,omitempty"`
+	MissingCredits []*StrandedCredits     `protobuf:"bytes,19,rep,name=missing_credits,json=missingCredits,proto3" json:"missing_credits,omitempty"`
 	// Warnings about instance placement.
 	Notes []*Condition `protobuf:"bytes,20,rep,name=notes,proto3" json:"notes,omitempty"`
 	// The published version of the view. Empty if there is none.
@@ -1486,7 +1486,7 @@ func (x *GetStatusResponse) GetUrl() string {
 	return ""
 }
 
-func (x *GetStatusResponse) GetTraffic() []*TrafficStatus {
+func (x *GetStatusResponse) GetTraffic() []*TrafficShare {
 	if x != nil {
 		return x.Traffic
 	}
@@ -1584,7 +1584,7 @@ func (x *GetStatusResponse) GetWarmUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *GetStatusResponse) GetMissingCredits() []*MissingCredits {
+func (x *GetStatusResponse) GetMissingCredits() []*StrandedCredits {
 	if x != nil {
 		return x.MissingCredits
 	}
@@ -1724,9 +1724,9 @@ func (x *ViewSubscriber) GetDeniedFor() *durationpb.Duration {
 	return nil
 }
 
-// MissingCredits counts the credits held by a gateway that hosts cannot reach. Other gateways
+// StrandedCredits counts the credits held by a gateway that hosts cannot reach. Other gateways
 // cannot use those credits.
-type MissingCredits struct {
+type StrandedCredits struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Gateway string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	Credits int32                  `protobuf:"varint,2,opt,name=credits,proto3" json:"credits,omitempty"`
@@ -1738,20 +1738,20 @@ type MissingCredits struct {
 	sizeCache        protoimpl.SizeCache
 }
 
-func (x *MissingCredits) Reset() {
-	*x = MissingCredits{}
+func (x *StrandedCredits) Reset() {
+	*x = StrandedCredits{}
 	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MissingCredits) String() string {
+func (x *StrandedCredits) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MissingCredits) ProtoMessage() {}
+func (*StrandedCredits) ProtoMessage() {}
 
-func (x *MissingCredits) ProtoReflect() protoreflect.Message {
+func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_operator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1763,40 +1763,40 @@ func (x *MissingCredits) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MissingCredits.ProtoReflect.Descriptor instead.
-func (*MissingCredits) Descriptor() ([]byte, []int) {
+// Deprecated: Use StrandedCredits.ProtoReflect.Descriptor instead.
+func (*StrandedCredits) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *MissingCredits) GetGateway() string {
+func (x *StrandedCredits) GetGateway() string {
 	if x != nil {
 		return x.Gateway
 	}
 	return ""
 }
 
-func (x *MissingCredits) GetCredits() int32 {
+func (x *StrandedCredits) GetCredits() int32 {
 	if x != nil {
 		return x.Credits
 	}
 	return 0
 }
 
-func (x *MissingCredits) GetTotal() int32 {
+func (x *StrandedCredits) GetTotal() int32 {
 	if x != nil {
 		return x.Total
 	}
 	return 0
 }
 
-func (x *MissingCredits) GetGatewayConnected() bool {
+func (x *StrandedCredits) GetGatewayConnected() bool {
 	if x != nil {
 		return x.GatewayConnected
 	}
 	return false
 }
 
-type TrafficStatus struct {
+type TrafficShare struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Percent       int32                  `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
@@ -1805,20 +1805,20 @@ type TrafficStatus struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TrafficStatus) Reset() {
-	*x = TrafficStatus{}
+func (x *TrafficShare) Reset() {
+	*x = TrafficShare{}
 	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TrafficStatus) String() string {
+func (x *TrafficShare) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TrafficStatus) ProtoMessage() {}
+func (*TrafficShare) ProtoMessage() {}
 
-func (x *TrafficStatus) ProtoReflect() protoreflect.Message {
+func (x *TrafficShare) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_operator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1830,26 +1830,26 @@ func (x *TrafficStatus) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TrafficStatus.ProtoReflect.Descriptor instead.
-func (*TrafficStatus) Descriptor() ([]byte, []int) {
+// Deprecated: Use TrafficShare.ProtoReflect.Descriptor instead.
+func (*TrafficShare) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *TrafficStatus) GetRevision() string {
+func (x *TrafficShare) GetRevision() string {
 	if x != nil {
 		return x.Revision
 	}
 	return ""
 }
 
-func (x *TrafficStatus) GetPercent() int32 {
+func (x *TrafficShare) GetPercent() int32 {
 	if x != nil {
 		return x.Percent
 	}
 	return 0
 }
 
-func (x *TrafficStatus) GetTag() string {
+func (x *TrafficShare) GetTag() string {
 	if x != nil {
 		return x.Tag
 	}
@@ -5434,7 +5434,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\tR\brevision\x129\n" +
 	"\n" +
-	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\xe1\x02\n" +
+	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\xe0\x02\n" +
 	"\x10DeploymentResult\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5448,8 +5448,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04hint\x18\t \x01(\tR\x04hint\x12\x1f\n" +
 	"\vreason_code\x18\n" +
 	" \x01(\tR\n" +
-	"reasonCode\x124\n" +
-	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficStatusR\atraffic\"-\n" +
+	"reasonCode\x123\n" +
+	"\atraffic\x18\v \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\"-\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
 	"\x12GetServiceResponse\x12.\n" +
@@ -5510,8 +5510,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x05R\n" +
 	"generation\x12/\n" +
 	"\x13observed_generation\x18\x03 \x01(\x05R\x12observedGeneration\x12\x10\n" +
-	"\x03url\x18\x04 \x01(\tR\x03url\x124\n" +
-	"\atraffic\x18\x05 \x03(\v2\x1a.fairlead.v1.TrafficStatusR\atraffic\x121\n" +
+	"\x03url\x18\x04 \x01(\tR\x03url\x123\n" +
+	"\atraffic\x18\x05 \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x121\n" +
 	"\x06routes\x18\x06 \x01(\v2\x19.fairlead.v1.RoutesStatusR\x06routes\x129\n" +
 	"\trevisions\x18\a \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\x129\n" +
 	"\tinstances\x18\b \x03(\v2\x1b.fairlead.v1.InstanceStatusR\tinstances\x12=\n" +
@@ -5529,8 +5529,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06pinned\x18\x10 \x01(\bR\x06pinned\x12\x12\n" +
 	"\x04warm\x18\x11 \x01(\tR\x04warm\x129\n" +
 	"\n" +
-	"warm_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\twarmUntil\x12D\n" +
-	"\x0fmissing_credits\x18\x13 \x03(\v2\x1b.fairlead.v1.MissingCreditsR\x0emissingCredits\x12,\n" +
+	"warm_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\twarmUntil\x12E\n" +
+	"\x0fmissing_credits\x18\x13 \x03(\v2\x1c.fairlead.v1.StrandedCreditsR\x0emissingCredits\x12,\n" +
 	"\x05notes\x18\x14 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\x12\x12\n" +
 	"\x04view\x18\x15 \x01(\tR\x04view\x12=\n" +
 	"\vsubscribers\x18\x16 \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x12.\n" +
@@ -5547,13 +5547,13 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vnack_reason\x18\x05 \x01(\tR\n" +
 	"nackReason\x128\n" +
 	"\n" +
-	"denied_for\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\tdeniedFor\"\x87\x01\n" +
-	"\x0eMissingCredits\x12\x18\n" +
+	"denied_for\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\tdeniedFor\"\x88\x01\n" +
+	"\x0fStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\x12\x14\n" +
 	"\x05total\x18\x03 \x01(\x05R\x05total\x12+\n" +
-	"\x11gateway_connected\x18\x04 \x01(\bR\x10gatewayConnected\"W\n" +
-	"\rTrafficStatus\x12\x1a\n" +
+	"\x11gateway_connected\x18\x04 \x01(\bR\x10gatewayConnected\"V\n" +
+	"\fTrafficShare\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\"\xed\x02\n" +
@@ -5898,8 +5898,8 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*GetStatusRequest)(nil),        // 17: fairlead.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),       // 18: fairlead.v1.GetStatusResponse
 	(*ViewSubscriber)(nil),          // 19: fairlead.v1.ViewSubscriber
-	(*MissingCredits)(nil),          // 20: fairlead.v1.MissingCredits
-	(*TrafficStatus)(nil),           // 21: fairlead.v1.TrafficStatus
+	(*StrandedCredits)(nil),         // 20: fairlead.v1.StrandedCredits
+	(*TrafficShare)(nil),            // 21: fairlead.v1.TrafficShare
 	(*RoutesStatus)(nil),            // 22: fairlead.v1.RoutesStatus
 	(*UnreachableGateway)(nil),      // 23: fairlead.v1.UnreachableGateway
 	(*RouteTraffic)(nil),            // 24: fairlead.v1.RouteTraffic
@@ -5978,7 +5978,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	87, // 7: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
 	85, // 8: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
 	85, // 9: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	21, // 10: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficStatus
+	21, // 10: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
 	15, // 11: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	15, // 12: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	14, // 13: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
@@ -5987,7 +5987,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	86, // 16: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
 	16, // 17: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
 	85, // 18: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	21, // 19: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
+	21, // 19: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
 	22, // 20: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
 	25, // 21: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
 	26, // 22: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
@@ -5996,7 +5996,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	1,  // 25: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
 	16, // 26: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
 	85, // 27: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20, // 28: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.MissingCredits
+	20, // 28: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
 	1,  // 29: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
 	19, // 30: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	2,  // 31: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop

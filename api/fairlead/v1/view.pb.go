@@ -2503,7 +2503,7 @@ func (x *RouteShare) GetRevisions() []string {
 // services and is sent at most every 200ms.
 type RelayTally struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Services []*ServiceTally        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	Services []*SubscriberCounts    `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
 	// The time until all subscribers that the relay asked to retry later should have done so. It is
 	// set only when that deadline changes.
 	DeferredFor   *durationpb.Duration `protobuf:"bytes,2,opt,name=deferred_for,json=deferredFor,proto3" json:"deferred_for,omitempty"`
@@ -2541,7 +2541,7 @@ func (*RelayTally) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
-func (x *RelayTally) GetServices() []*ServiceTally {
+func (x *RelayTally) GetServices() []*SubscriberCounts {
 	if x != nil {
 		return x.Services
 	}
@@ -2555,7 +2555,7 @@ func (x *RelayTally) GetDeferredFor() *durationpb.Duration {
 	return nil
 }
 
-type ServiceTally struct {
+type SubscriberCounts struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// The number of connected subscribers to the service. Zero means that none remain.
@@ -2575,20 +2575,20 @@ type ServiceTally struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ServiceTally) Reset() {
-	*x = ServiceTally{}
+func (x *SubscriberCounts) Reset() {
+	*x = SubscriberCounts{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ServiceTally) String() string {
+func (x *SubscriberCounts) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ServiceTally) ProtoMessage() {}
+func (*SubscriberCounts) ProtoMessage() {}
 
-func (x *ServiceTally) ProtoReflect() protoreflect.Message {
+func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2600,54 +2600,54 @@ func (x *ServiceTally) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ServiceTally.ProtoReflect.Descriptor instead.
-func (*ServiceTally) Descriptor() ([]byte, []int) {
+// Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
+func (*SubscriberCounts) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
-func (x *ServiceTally) GetService() string {
+func (x *SubscriberCounts) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *ServiceTally) GetSubscribers() uint32 {
+func (x *SubscriberCounts) GetSubscribers() uint32 {
 	if x != nil {
 		return x.Subscribers
 	}
 	return 0
 }
 
-func (x *ServiceTally) GetVersions() []*VersionTally {
+func (x *SubscriberCounts) GetVersions() []*VersionTally {
 	if x != nil {
 		return x.Versions
 	}
 	return nil
 }
 
-func (x *ServiceTally) GetDenied() uint32 {
+func (x *SubscriberCounts) GetDenied() uint32 {
 	if x != nil {
 		return x.Denied
 	}
 	return 0
 }
 
-func (x *ServiceTally) GetJoined() []uint64 {
+func (x *SubscriberCounts) GetJoined() []uint64 {
 	if x != nil {
 		return x.Joined
 	}
 	return nil
 }
 
-func (x *ServiceTally) GetClosed() []uint64 {
+func (x *SubscriberCounts) GetClosed() []uint64 {
 	if x != nil {
 		return x.Closed
 	}
 	return nil
 }
 
-func (x *ServiceTally) GetLost() []uint64 {
+func (x *SubscriberCounts) GetLost() []uint64 {
 	if x != nil {
 		return x.Lost
 	}
@@ -2866,7 +2866,7 @@ type RosterEntry struct {
 	DeniedMs uint64 `protobuf:"varint,11,opt,name=denied_ms,json=deniedMs,proto3" json:"denied_ms,omitempty"`
 	// The report from the subscriber's hello, if any.
 	Outage *OutageReport `protobuf:"bytes,12,opt,name=outage,proto3" json:"outage,omitempty"`
-	// The session ID, as in ServiceTally.
+	// The session ID, as in SubscriberCounts.
 	Session       uint64 `protobuf:"fixed64,13,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3361,12 +3361,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x81\x01\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x85\x01\n" +
 	"\n" +
-	"RelayTally\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\x12<\n" +
-	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xdd\x01\n" +
-	"\fServiceTally\x12\x18\n" +
+	"RelayTally\x129\n" +
+	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +
+	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xe1\x01\n" +
+	"\x10SubscriberCounts\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
 	"\bversions\x18\x03 \x03(\v2\x19.fairlead.v1.VersionTallyR\bversions\x12\x16\n" +
@@ -3486,7 +3486,7 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RouteTag)(nil),              // 30: fairlead.v1.RouteTag
 	(*RouteShare)(nil),            // 31: fairlead.v1.RouteShare
 	(*RelayTally)(nil),            // 32: fairlead.v1.RelayTally
-	(*ServiceTally)(nil),          // 33: fairlead.v1.ServiceTally
+	(*SubscriberCounts)(nil),      // 33: fairlead.v1.SubscriberCounts
 	(*VersionTally)(nil),          // 34: fairlead.v1.VersionTally
 	(*RosterRequest)(nil),         // 35: fairlead.v1.RosterRequest
 	(*Roster)(nil),                // 36: fairlead.v1.Roster
@@ -3558,9 +3558,9 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	30, // 55: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
 	31, // 56: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
 	0,  // 57: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	33, // 58: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.ServiceTally
+	33, // 58: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
 	43, // 59: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	34, // 60: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
+	34, // 60: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
 	37, // 61: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
 	17, // 62: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
 	1,  // 63: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict

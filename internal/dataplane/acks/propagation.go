@@ -72,7 +72,7 @@ func (t *Tracker) SlowPropagationByService() map[string]string {
 }
 
 // describeStaleLocked lists the subscribers that have not acknowledged the last endpoint removal.
-func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) string {
+func (t *Tracker) describeStaleLocked(svc *serviceState, uptime time.Duration) string {
 	last, ok := svc.ackLatency.LatestVersion(slo.Withdrawal)
 	if !ok {
 		return ""
@@ -98,13 +98,13 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) stri
 		}
 		n += behind
 		at, _ := svc.ackLatency.StaleSince(s.lastMeasured)
-		all = append(all, late{name, now - at})
+		all = append(all, late{name, uptime - at})
 	}
 	var missing routing.StaleCallers
-	if t.sessions[svc.name].addStale(&missing, last, now); missing.Callers > 0 {
+	if t.sessions[svc.name].addStale(&missing, last, uptime); missing.Callers > 0 {
 		n += missing.Callers
 		at, _ := svc.ackLatency.StaleSince(slo.VersionKey{Epoch: last.Epoch, Counter: last.Counter - 1})
-		all = append(all, late{fmt.Sprintf("%d disconnected", missing.Callers), now - at})
+		all = append(all, late{fmt.Sprintf("%d disconnected", missing.Callers), uptime - at})
 	}
 	if n == 0 {
 		return "; all clients are now up to date"

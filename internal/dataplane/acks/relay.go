@@ -17,8 +17,8 @@ type SubscriberCounts struct {
 }
 
 // countAtLeast counts the subscribers that have acknowledged minVersion or a later version.
-func (t SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
-	for version, count := range t.Versions {
+func (c SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
+	for version, count := range c.Versions {
 		if !version.Before(minVersion) {
 			total += count
 		}
@@ -28,10 +28,10 @@ func (t SubscriberCounts) countAtLeast(minVersion slo.VersionKey) (total int) {
 
 // countAtLeastFunc returns a function that counts the subscribers that have acknowledged a given
 // version or a later one. The counts are precomputed.
-func (t SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
-	versions, sums := t.NewestFirst(), []int{0}
+func (c SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
+	versions, sums := c.NewestFirst(), []int{0}
 	for i, v := range versions {
-		sums = append(sums, sums[i]+t.Versions[v])
+		sums = append(sums, sums[i]+c.Versions[v])
 	}
 	return func(n slo.VersionKey) int {
 		return sums[sort.Search(len(versions), func(i int) bool { return versions[i].Before(n) })]
@@ -39,8 +39,8 @@ func (t SubscriberCounts) countAtLeastFunc() func(slo.VersionKey) int {
 }
 
 // NewestFirst returns the keys of Versions in descending order.
-func (t SubscriberCounts) NewestFirst() []slo.VersionKey {
-	return slices.SortedFunc(maps.Keys(t.Versions), func(a, b slo.VersionKey) int { return b.Compare(a) })
+func (c SubscriberCounts) NewestFirst() []slo.VersionKey {
+	return slices.SortedFunc(maps.Keys(c.Versions), func(a, b slo.VersionKey) int { return b.Compare(a) })
 }
 
 // RelayReport describes a relay's subscribers to one service, for the leader. It has their current
@@ -112,13 +112,13 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]RelayReport) {
 	}
 }
 
-// newRelayClientDisconnection returns the record for a client that lost its connection to a relay. s
-// is the relay's subscription. A nil group means that no reconnect is expected, and yields nil.
-func (s *Subscription) newRelayClientDisconnection(group *reconnectGroup, now time.Duration) *disconnection {
+// newRelayClientDisconnection returns the state needed to wait for a client to reconnect to the relay
+// that s belongs to. group supplies the reconnect deadline. If group is nil, the result is nil.
+func (s *Subscription) newRelayClientDisconnection(group *reconnectGroup, uptime time.Duration) *disconnection {
 	if group == nil {
 		return nil
 	}
-	a, counts := &disconnection{name: "at " + s.sub.Identity(), disconnectedAt: now, group: group}, s.relay.counts
+	a, counts := &disconnection{name: "at " + s.sub.Identity(), disconnectedAt: uptime, group: group}, s.relay.counts
 	// Relays do not report versions per client, so assume the oldest.
 	if v := counts.NewestFirst(); len(v) > 0 && counts.countAtLeast(slo.VersionKey{}) == counts.Subscribers {
 		a.applied, a.lastMeasured = v[len(v)-1], v[len(v)-1]
@@ -132,7 +132,7 @@ const maxRelayedSessions = 1 << 18
 // applyConnectionEvents applies the connects and disconnects in a relay's report to sessions. It
 // returns how many clients lost their last connection. Those clients share group's reconnect
 // deadline.
-func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet, group *reconnectGroup, now time.Duration) (disconnected int) {
+func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet, group *reconnectGroup, uptime time.Duration) (disconnected int) {
 	connections := s.relay.connections
 	remove := func(id uint64, a *disconnection) {
 		if connections[id]--; connections[id] == 0 {
@@ -152,10 +152,10 @@ func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet
 	for _, id := range r.Subscribed {
 		if len(connections) < maxRelayedSessions {
 			connections[id]++
-			sessions.connect(id, true, now)
+			sessions.connect(id, true, uptime)
 		}
 	}
-	a := s.newRelayClientDisconnection(group, now)
+	a := s.newRelayClientDisconnection(group, uptime)
 	for _, id := range r.ConnectionLost {
 		if connections[id] > 0 {
 			remove(id, a)
@@ -166,8 +166,8 @@ func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet
 
 // disconnectRelayClients records that all clients of a relay have gone. s is the relay's
 // subscription.
-func (s *Subscription) disconnectRelayClients(sessions *sessionSet, now time.Duration) {
-	a, missing := s.newRelayClientDisconnection(s.sub.reconnectGroup, now), 0
+func (s *Subscription) disconnectRelayClients(sessions *sessionSet, uptime time.Duration) {
+	a, missing := s.newRelayClientDisconnection(s.sub.reconnectGroup, uptime), 0
 	for id, connections := range s.relay.connections {
 		for range connections {
 			if sessions.disconnect(id, a) {

@@ -26,7 +26,7 @@ type sessionSet struct {
 	prevLeaderOverdue int
 	retryDeadline     *atomicDeadline // when all rate-limited clients should have retried
 	// catchUpUntil is the deadline for reconnected sessions to acknowledge the newest view.
-	catchUpUntil time.Duration
+	catchUpUntil time.Duration // on the Tracker.Now clock
 }
 
 // disconnection describes a client session that lost its connection and is expected to reconnect.
@@ -42,8 +42,8 @@ type disconnection struct {
 const maxReconnectWait = routing.AckGracePeriod + routing.MaxGraceExtension
 
 // reconnectDeadline returns when to stop waiting for a disconnected client, on the Tracker.Now clock.
-func (x *sessionSet) reconnectDeadline(record disconnection) time.Duration {
-	return min(max(record.group.allAdmittedAt+record.group.slack, x.retryDeadline.load()), record.disconnectedAt+maxReconnectWait)
+func (s *sessionSet) reconnectDeadline(record disconnection) time.Duration {
+	return min(max(record.group.allAdmittedAt+record.group.slack, s.retryDeadline.load()), record.disconnectedAt+maxReconnectWait)
 }
 
 // atomicDeadline is a deadline that only moves later. It is safe for concurrent use.
@@ -52,9 +52,9 @@ type atomicDeadline struct{ nanos atomic.Int64 }
 // load returns the deadline as an offset from the Tracker's creation.
 func (d *atomicDeadline) load() time.Duration { return time.Duration(d.nanos.Load()) }
 
-// extend moves the deadline to now+wait if that is later. wait is capped at maxReconnectWait.
-func (d *atomicDeadline) extend(now, wait time.Duration) {
-	next := int64(now + min(wait, maxReconnectWait))
+// extend moves the deadline to uptime+wait if that is later. wait is capped at maxReconnectWait.
+func (d *atomicDeadline) extend(uptime, wait time.Duration) {
+	next := int64(uptime + min(wait, maxReconnectWait))
 	for old := d.nanos.Load(); old < next && !d.nanos.CompareAndSwap(old, next); {
 		old = d.nanos.Load()
 	}
@@ -69,15 +69,15 @@ type reconnectGroup struct {
 
 // connect records a new connection from a client, and reports whether the client was expected to
 // reconnect. If so, lastMeasured is the newest view already counted in its latency statistics.
-func (x *sessionSet) connect(sessionID uint64, hasCachedView bool, now time.Duration) (lastMeasured slo.VersionKey, wasAwaited bool) {
-	x.connections[sessionID]++
-	if x.connections[sessionID] > 1 {
+func (s *sessionSet) connect(sessionID uint64, hasCachedView bool, uptime time.Duration) (lastMeasured slo.VersionKey, wasAwaited bool) {
+	s.connections[sessionID]++
+	if s.connections[sessionID] > 1 {
 		return lastMeasured, false
 	}
-	_, overdue := x.overdue[sessionID]
-	overdue = overdue || hasCachedView && x.prevLeaderOverdue > 0
-	if lastMeasured, wasAwaited = x.stopAwaiting(sessionID, hasCachedView); wasAwaited || overdue && now < x.retryDeadline.load() {
-		x.catchUpUntil = now + routing.AckGracePeriod
+	_, overdue := s.overdue[sessionID]
+	overdue = overdue || hasCachedView && s.prevLeaderOverdue > 0
+	if lastMeasured, wasAwaited = s.stopAwaiting(sessionID, hasCachedView); wasAwaited || overdue && uptime < s.retryDeadline.load() {
+		s.catchUpUntil = uptime + routing.AckGracePeriod
 	}
 	return lastMeasured, wasAwaited
 }
@@ -85,20 +85,20 @@ func (x *sessionSet) connect(sessionID uint64, hasCachedView bool, now time.Dura
 // stopAwaiting stops waiting for a client to reconnect, and reports whether it was awaited. If so,
 // lastMeasured is the newest view already counted in its latency statistics. An unknown client with a
 // cached view is assumed to be one of the previous leader's.
-func (x *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (lastMeasured slo.VersionKey, wasAwaited bool) {
-	if record, ok := x.awaited[sessionID]; ok {
-		delete(x.awaited, sessionID)
+func (s *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (lastMeasured slo.VersionKey, wasAwaited bool) {
+	if record, ok := s.awaited[sessionID]; ok {
+		delete(s.awaited, sessionID)
 		return record.lastMeasured, true
 	}
-	if _, ok := x.overdue[sessionID]; ok {
-		delete(x.overdue, sessionID)
+	if _, ok := s.overdue[sessionID]; ok {
+		delete(s.overdue, sessionID)
 		return lastMeasured, false
 	}
-	if hasCachedView && x.prevLeaderOverdue > 0 {
-		x.prevLeaderOverdue--
+	if hasCachedView && s.prevLeaderOverdue > 0 {
+		s.prevLeaderOverdue--
 	}
-	if hasCachedView && x.prevLeaderAwaited > 0 {
-		x.prevLeaderAwaited--
+	if hasCachedView && s.prevLeaderAwaited > 0 {
+		s.prevLeaderAwaited--
 		return lastMeasured, true
 	}
 	return lastMeasured, false
@@ -106,13 +106,13 @@ func (x *sessionSet) stopAwaiting(sessionID uint64, hasCachedView bool) (lastMea
 
 // disconnect removes one of a client's connections, and reports whether a reconnect is now expected.
 // record describes the connection loss. Pass nil if the client unsubscribed deliberately.
-func (x *sessionSet) disconnect(sessionID uint64, record *disconnection) bool {
-	if x.connections[sessionID]--; x.connections[sessionID] > 0 {
+func (s *sessionSet) disconnect(sessionID uint64, record *disconnection) bool {
+	if s.connections[sessionID]--; s.connections[sessionID] > 0 {
 		return false
 	}
-	delete(x.connections, sessionID)
+	delete(s.connections, sessionID)
 	if record != nil {
-		x.awaited[sessionID] = *record
+		s.awaited[sessionID] = *record
 	}
 	return record != nil
 }
@@ -122,21 +122,21 @@ var maxVersion = slo.VersionKey{Epoch: ^uint64(0)}
 
 // addStale adds to stale the disconnected clients whose view may be older than minVersion. The
 // receiver may be nil.
-func (x *sessionSet) addStale(stale *routing.StaleCallers, minVersion slo.VersionKey, now time.Duration) {
-	if x == nil {
+func (s *sessionSet) addStale(stale *routing.StaleCallers, minVersion slo.VersionKey, uptime time.Duration) {
+	if s == nil {
 		return
 	}
 	byName := map[string]int{}
 	add := func(record disconnection, count int) {
-		if left := x.reconnectDeadline(record) - now; left > 0 {
+		if left := s.reconnectDeadline(record) - uptime; left > 0 {
 			byName[record.name] += count
 			stale.RemainingWait = max(stale.RemainingWait, left)
 		}
 	}
-	if count := x.prevLeaderAwaited + x.prevLeaderOverdue; count > 0 {
-		add(x.prevLeaderRecord, count)
+	if count := s.prevLeaderAwaited + s.prevLeaderOverdue; count > 0 {
+		add(s.prevLeaderRecord, count)
 	}
-	for _, absences := range []map[uint64]disconnection{x.awaited, x.overdue} {
+	for _, absences := range []map[uint64]disconnection{s.awaited, s.overdue} {
 		for _, record := range absences {
 			if record.applied.Before(minVersion) {
 				add(record, 1)
@@ -150,45 +150,45 @@ func (x *sessionSet) addStale(stale *routing.StaleCallers, minVersion slo.Versio
 
 // awaitedCallers summarizes the clients that are still expected to reconnect. The receiver may be
 // nil.
-func (x *sessionSet) awaitedCallers(now time.Duration) (stale routing.StaleCallers) {
-	x.addStale(&stale, maxVersion, now)
+func (s *sessionSet) awaitedCallers(uptime time.Duration) (stale routing.StaleCallers) {
+	s.addStale(&stale, maxVersion, uptime)
 	return stale
 }
 
 // reconnectTimeLeft returns the time until a client's deadline, or zero. The receiver may be nil.
-func (x *sessionSet) reconnectTimeLeft(sessionID uint64, now time.Duration) time.Duration {
-	if x == nil || x.awaited[sessionID].group == nil {
+func (s *sessionSet) reconnectTimeLeft(sessionID uint64, uptime time.Duration) time.Duration {
+	if s == nil || s.awaited[sessionID].group == nil {
 		return 0
 	}
-	return max(0, x.reconnectDeadline(x.awaited[sessionID])-now)
+	return max(0, s.reconnectDeadline(s.awaited[sessionID])-uptime)
 }
 
 // expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
 // keyed by the last view version for which their acknowledgement latency was measured.
-func (x *sessionSet) expire(now time.Duration) map[slo.VersionKey]int {
+func (s *sessionSet) expire(uptime time.Duration) map[slo.VersionKey]int {
 	expired := map[slo.VersionKey]int{}
-	if x.prevLeaderAwaited > 0 && now >= x.reconnectDeadline(x.prevLeaderRecord) {
-		expired[slo.VersionKey{}] = x.prevLeaderAwaited
-		x.prevLeaderOverdue, x.prevLeaderAwaited = x.prevLeaderAwaited, 0
+	if s.prevLeaderAwaited > 0 && uptime >= s.reconnectDeadline(s.prevLeaderRecord) {
+		expired[slo.VersionKey{}] = s.prevLeaderAwaited
+		s.prevLeaderOverdue, s.prevLeaderAwaited = s.prevLeaderAwaited, 0
 	}
-	for sessionID, record := range x.awaited {
-		if now >= x.reconnectDeadline(record) {
-			x.overdue[sessionID] = record
+	for sessionID, record := range s.awaited {
+		if uptime >= s.reconnectDeadline(record) {
+			s.overdue[sessionID] = record
 			expired[record.lastMeasured]++
-			delete(x.awaited, sessionID)
+			delete(s.awaited, sessionID)
 		}
 	}
-	maps.DeleteFunc(x.overdue, func(_ uint64, record disconnection) bool { return now >= record.disconnectedAt+maxReconnectWait })
-	if now >= x.prevLeaderRecord.disconnectedAt+maxReconnectWait {
-		x.prevLeaderOverdue = 0
+	maps.DeleteFunc(s.overdue, func(_ uint64, record disconnection) bool { return uptime >= record.disconnectedAt+maxReconnectWait })
+	if uptime >= s.prevLeaderRecord.disconnectedAt+maxReconnectWait {
+		s.prevLeaderOverdue = 0
 	}
 	return expired
 }
 
 // disconnectedCount counts the disconnected sessions not marked as overdue. The receiver may be nil.
-func (x *sessionSet) disconnectedCount() int {
-	if x == nil {
+func (s *sessionSet) disconnectedCount() int {
+	if s == nil {
 		return 0
 	}
-	return len(x.awaited) + x.prevLeaderAwaited
+	return len(s.awaited) + s.prevLeaderAwaited
 }

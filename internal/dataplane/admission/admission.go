@@ -85,13 +85,13 @@ func (l *Limiter) SetLimit(limit int) { l.limit = max(1, limit) }
 func (l *Limiter) Limit() int { return l.limit }
 
 // Admit admits one subscriber, or returns how long it must wait before retrying.
-func (l *Limiter) Admit(now time.Duration, priority Priority) (admitted bool, retryAfter time.Duration) {
-	l.prune(now)
-	if l.nextAdmitTime(priority) > now {
-		return false, l.scheduleRetry(now, priority)
+func (l *Limiter) Admit(uptime time.Duration, priority Priority) (admitted bool, retryAfter time.Duration) {
+	l.prune(uptime)
+	if l.nextAdmitTime(priority) > uptime {
+		return false, l.scheduleRetry(uptime, priority)
 	}
-	l.admitTimes = append(l.admitTimes, now)
-	l.byPriority[priority] = append(l.byPriority[priority], now)
+	l.admitTimes = append(l.admitTimes, uptime)
+	l.byPriority[priority] = append(l.byPriority[priority], uptime)
 	if len(l.retryTimes[priority]) > 0 {
 		l.retryTimes[priority] = l.retryTimes[priority][1:]
 	}
@@ -99,11 +99,11 @@ func (l *Limiter) Admit(now time.Duration, priority Priority) (admitted bool, re
 }
 
 // prune discards expired admissions and retry times.
-func (l *Limiter) prune(now time.Duration) {
-	l.admitTimes = dropThrough(l.admitTimes, now-Window)
+func (l *Limiter) prune(uptime time.Duration) {
+	l.admitTimes = dropThrough(l.admitTimes, uptime-Window)
 	for priority := range numPriorities {
-		l.byPriority[priority] = dropThrough(l.byPriority[priority], now-Window)
-		l.retryTimes[priority] = dropThrough(l.retryTimes[priority], now-retryGrace)
+		l.byPriority[priority] = dropThrough(l.byPriority[priority], uptime-Window)
+		l.retryTimes[priority] = dropThrough(l.retryTimes[priority], uptime-retryGrace)
 	}
 }
 
@@ -143,18 +143,18 @@ func belowLimitAt(eventTimes []time.Duration, limit int, window time.Duration) t
 func (l *Limiter) lowPriorityPace() int { return max(min(burst, l.limit), l.limit/10+l.limit/50) }
 
 // scheduleRetry reserves a retry time for a rejected subscriber and returns the delay until then.
-func (l *Limiter) scheduleRetry(now time.Duration, priority Priority) time.Duration {
+func (l *Limiter) scheduleRetry(uptime time.Duration, priority Priority) time.Duration {
 	at := max(l.nextAdmitTime(priority), l.nextRetry[priority])
 	if priority == LowPriority {
-		at = max(at, min(l.nextRetry[HighPriority], now+Window))
+		at = max(at, min(l.nextRetry[HighPriority], uptime+Window))
 	}
-	if at > now+maxRetryAfter {
+	if at > uptime+maxRetryAfter {
 		return maxRetryAfter
 	}
 	l.nextRetry[priority] = at + Window/time.Duration(l.limit)
 	i, _ := slices.BinarySearch(l.retryTimes[priority], at)
 	l.retryTimes[priority] = slices.Insert(l.retryTimes[priority], i, at)
-	return at - now
+	return at - uptime
 }
 
 // SubscriberEstimate estimates the number of subscribers as the peak over the last one to two hours.
@@ -167,17 +167,17 @@ type SubscriberEstimate struct {
 const peakPeriod = time.Hour
 
 // NewSubscriberEstimate returns an estimate that starts at savedCount, the count before a restart.
-func NewSubscriberEstimate(savedCount int, now time.Duration) SubscriberEstimate {
-	return SubscriberEstimate{periodStart: now, peak: max(0, savedCount)}
+func NewSubscriberEstimate(savedCount int, uptime time.Duration) SubscriberEstimate {
+	return SubscriberEstimate{periodStart: uptime, peak: max(0, savedCount)}
 }
 
 // Observe records the current number of connected subscribers.
-func (e *SubscriberEstimate) Observe(now time.Duration, connected int) {
-	switch past := now - e.periodStart; {
+func (e *SubscriberEstimate) Observe(uptime time.Duration, connected int) {
+	switch past := uptime - e.periodStart; {
 	case past >= 2*peakPeriod:
-		e.periodStart, e.peak, e.previousPeak = now, 0, 0
+		e.periodStart, e.peak, e.previousPeak = uptime, 0, 0
 	case past >= peakPeriod:
-		e.periodStart, e.peak, e.previousPeak = now, 0, e.peak
+		e.periodStart, e.peak, e.previousPeak = uptime, 0, e.peak
 	}
 	e.peak = max(e.peak, connected)
 }

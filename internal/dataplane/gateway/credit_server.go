@@ -119,7 +119,7 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 	case *pb.ExchangeRequest_Recall:
 		rt.returnCredits(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
 	case *pb.ExchangeRequest_Synced:
-		for _, id := range rt.instanceIDs(h, h.offered) {
+		for _, id := range rt.instanceIDs(h, h.announced) {
 			s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
 			s.removeInstance(h, id)
 		}
@@ -129,7 +129,7 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 
 // removeInstance closes the connections to an exited instance and then notifies its host.
 func (s *creditServer) removeInstance(h *host, id string) {
-	delete(h.offered, id)
+	delete(h.announced, id)
 	delete(h.instances, id)
 	done := s.g.router.removeInstance(h, id)
 	s.g.closing.Go(func() {
@@ -149,7 +149,7 @@ func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		err = s.g.router.applyOffer(h, o)
 	}
 	if err == nil {
-		h.offered[id], h.instances[id] = true, true
+		h.announced[id], h.instances[id] = true, true
 		return
 	}
 	s.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
@@ -168,11 +168,11 @@ func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // its instances. They accumulate if the host does not read its stream.
 const maxPendingRefusals = 4096
 
-// authorizeOffer checks that the control plane assigned the offered instance to host h.
+// authorizeOffer checks that the control plane assigned a host the instance that it announces.
 func (s *creditServer) authorizeOffer(h *host, o *pb.InstanceOffer) error {
 	verify := s.g.cfg.VerifyAssignment
 	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {
-		return nil // router.applyOffer rejects any change to a known instance
+		return nil // requestRouter.applyOffer rejects any change to a known instance
 	}
 	inSlot := 0
 	for id := range h.instances {

@@ -144,7 +144,7 @@ func (x *exchange) acquireInstance(retry bool) bool {
 			x.g.router.awaitTableUpdate()
 			retry = true
 		default:
-			x.handleRejected(t.reason)
+			x.respondQueueFullOrTimeout(t.reason)
 			return false
 		}
 	}
@@ -238,7 +238,7 @@ func (x *exchange) handleCanceled() {
 	panic(http.ErrAbortHandler)
 }
 
-func (x *exchange) handleRejected(reason dispatch.Reason) {
+func (x *exchange) respondQueueFullOrTimeout(reason dispatch.Reason) {
 	x.unroutable = true
 	if reason == dispatch.Full {
 		x.w.Header().Set("Retry-After", "1")

@@ -72,7 +72,7 @@ func FuzzCreditMessages(f *testing.F) {
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: "a"}}}, offer)
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRouter(newMetrics().forService, nil, "")}
+		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRequestRouter(newMetrics().forService, nil, "")}
 		g.router.applyTable(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
 			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))

@@ -24,7 +24,7 @@ type Gateway struct {
 	cfg          Config
 	log          *slog.Logger
 	start        time.Time // origin of the queues' monotonic clock
-	router       *router
+	router       *requestRouter
 	metrics      *metrics
 	dirLock      *os.File
 	public       net.Listener
@@ -48,7 +48,7 @@ func New(cfg Config) (*Gateway, error) {
 	m := newMetrics()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
-		metrics: m, router: newRouter(m.forService, cfg.Views, cfg.Zone), stopping: make(chan struct{}),
+		metrics: m, router: newRequestRouter(m.forService, cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 	}
 	if cfg.Metrics != nil {
 		if err := m.register(cfg.Metrics, g.router); err != nil {
@@ -66,7 +66,7 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
 	}
 	g.clients = newDownstreamListener(cfg.WrapListener(g.public, "requests"))
-	g.httpServer, g.grpc = g.newHTTPServer(), g.newGRPC()
+	g.httpServer, g.grpc = g.newHTTPServer(), g.newCreditGRPCServer()
 	return g, nil
 }
 
@@ -108,7 +108,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 	}
 }
 
-func (g *Gateway) newGRPC() *grpc.Server {
+func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 	opts := []grpc.ServerOption{
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),

@@ -17,7 +17,7 @@ type host struct {
 	outbox atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
 
 	mu              sync.Mutex
-	offered         map[string]bool // IDs of the instances announced on the current stream
+	announced       map[string]bool // IDs of the instances announced on the current stream
 	instances       map[string]bool // IDs of the instances announced on any stream
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
 }
@@ -30,7 +30,7 @@ func (h *host) send(c *dispatch.Command) {
 	}
 }
 
-func (rt *router) connectedHosts() []string {
+func (rt *requestRouter) connectedHosts() []string {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	var out []string
@@ -43,7 +43,7 @@ func (rt *router) connectedHosts() []string {
 	return out
 }
 
-func (rt *router) ensureHost(name string) *host {
+func (rt *requestRouter) ensureHost(name string) *host {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h := rt.hosts[name]
@@ -56,13 +56,13 @@ func (rt *router) ensureHost(name string) *host {
 
 // attachHost registers a new stream from the named host, replacing any previous one. It adds the
 // gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
-func (rt *router) attachHost(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
+func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	h.offered, h.rejectionLogged = map[string]bool{}, false
+	h.announced, h.rejectionLogged = map[string]bool{}, false
 	old := h.outbox.Swap(box)
 	if old != nil {
 		close(old.replaced)
@@ -89,7 +89,7 @@ func (rt *router) attachHost(name string, welcome *pb.CreditWelcome) (*host, *ou
 }
 
 // detachHost unregisters the outbox of a closed stream. A newer stream from h is unaffected.
-func (rt *router) detachHost(h *host, box *outbox) {
+func (rt *requestRouter) detachHost(h *host, box *outbox) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h.outbox.CompareAndSwap(box, nil)
@@ -97,7 +97,7 @@ func (rt *router) detachHost(h *host, box *outbox) {
 }
 
 // replaceOutboxLocked updates the list of connected hosts' outboxes. Either argument may be nil.
-func (rt *router) replaceOutboxLocked(removed, added *outbox) {
+func (rt *requestRouter) replaceOutboxLocked(removed, added *outbox) {
 	boxes := slices.DeleteFunc(slices.Clone(*rt.outboxes.Load()), func(o *outbox) bool { return o == removed })
 	if added != nil {
 		boxes = append(boxes, added)
@@ -106,14 +106,14 @@ func (rt *router) replaceOutboxLocked(removed, added *outbox) {
 }
 
 // broadcastDemand sends the length of a request group's queue to every connected host.
-func (rt *router) broadcastDemand(group string, queueLength int) {
+func (rt *requestRouter) broadcastDemand(group string, queueLength int) {
 	for _, box := range *rt.outboxes.Load() {
 		box.update(func() { box.demand[group] = int32(queueLength) })
 	}
 }
 
 // applyOffer adds the credits that host h offers for an instance, registering the instance if new.
-func (rt *router) applyOffer(h *host, o *pb.InstanceOffer) error {
+func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	key := dispatch.Key{Service: o.GetService(), Group: o.GetGroup()}
 	if o.GetInstance() == "" || key.Service == "" || key.Group == "" || o.GetRevision() == "" || o.GetAddress() == "" {
 		return fmt.Errorf("cannot add instance %q from host %s: its ID, service, group, revision or address is missing", o.GetInstance(), h.name)
@@ -142,7 +142,7 @@ func (rt *router) applyOffer(h *host, o *pb.InstanceOffer) error {
 }
 
 // backend returns the host's instance with the given ID, or nil.
-func (rt *router) backend(h *host, id string) *backend {
+func (rt *requestRouter) backend(h *host, id string) *backend {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	if b := rt.backends[id]; b != nil && b.host == h {
@@ -152,7 +152,7 @@ func (rt *router) backend(h *host, id string) *backend {
 }
 
 // withdrawInstance stops new requests to an instance. It confirms to h even if the ID is unknown.
-func (rt *router) withdrawInstance(h *host, id string) {
+func (rt *requestRouter) withdrawInstance(h *host, id string) {
 	b := rt.backend(h, id)
 	if b == nil {
 		if box := h.outbox.Load(); box != nil {
@@ -166,7 +166,7 @@ func (rt *router) withdrawInstance(h *host, id string) {
 }
 
 // returnCredits gives n of an instance's credits back to host h, as soon as they are unused.
-func (rt *router) returnCredits(h *host, id string, n int) {
+func (rt *requestRouter) returnCredits(h *host, id string, n int) {
 	b := rt.backend(h, id)
 	if b == nil {
 		return
@@ -178,7 +178,7 @@ func (rt *router) returnCredits(h *host, id string, n int) {
 
 // removeInstance deletes an instance and closes its connections. The returned channel is closed when
 // no connection remains.
-func (rt *router) removeInstance(h *host, id string) <-chan struct{} {
+func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 	rt.mu.Lock()
 	b := rt.backends[id]
 	if b == nil || b.host != h {
@@ -202,7 +202,7 @@ func (rt *router) removeInstance(h *host, id string) <-chan struct{} {
 }
 
 // instanceIDs returns the IDs of h's instances, omitting those in excludedIDs.
-func (rt *router) instanceIDs(h *host, excludedIDs map[string]bool) []string {
+func (rt *requestRouter) instanceIDs(h *host, excludedIDs map[string]bool) []string {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	var out []string
@@ -214,7 +214,7 @@ func (rt *router) instanceIDs(h *host, excludedIDs map[string]bool) []string {
 	return out
 }
 
-func (rt *router) closeIdleConns() {
+func (rt *requestRouter) closeIdleConns() {
 	rt.mu.Lock()
 	backends := slices.Collect(maps.Values(rt.backends))
 	rt.mu.Unlock()
@@ -223,7 +223,7 @@ func (rt *router) closeIdleConns() {
 	}
 }
 
-func (rt *router) closeUpstreamConns() {
+func (rt *requestRouter) closeUpstreamConns() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	for _, b := range rt.backends {

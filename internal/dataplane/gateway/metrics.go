@@ -112,7 +112,7 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 }
 
 // newGauges reports queue sizes and the view and route table versions in use.
-func newGauges(rt *router) prometheus.Collector {
+func newGauges(rt *requestRouter) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_gateway_"}
 	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
@@ -137,7 +137,7 @@ func newGauges(rt *router) prometheus.Collector {
 	return c
 }
 
-func (m *metrics) register(r prometheus.Registerer, rt *router) error {
+func (m *metrics) register(r prometheus.Registerer, rt *requestRouter) error {
 	for _, c := range []prometheus.Collector{m.requests, m.latency, m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt)} {
 		if err := r.Register(c); err != nil {
 			return err
@@ -152,7 +152,7 @@ type queueStats struct {
 	waiting, inFlight, credits int // requests queued, in flight, and allowed in flight
 }
 
-func (rt *router) queueStats() []queueStats {
+func (rt *requestRouter) queueStats() []queueStats {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	out := make([]queueStats, 0, len(rt.queues))

@@ -46,20 +46,20 @@ func (a *attempt) recordOutcome(err error) {
 }
 
 // flush returns the counts as a report on instance id, or nil if there are none, and resets them.
-func (s *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
+func (c *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
 	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
-	r := &pb.InstanceOutcomes{Instance: id, Refused: s.refused.Swap(0), Unanswered: s.unanswered.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
+	r := &pb.InstanceOutcomes{Instance: id, Refused: c.refused.Swap(0), Unanswered: c.unanswered.Swap(0), Ok: c.ok.Swap(0), Failed: c.failed.Swap(0)}
 	if r.Ok == 0 && r.Failed == 0 {
 		return nil
 	}
-	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), s.bytes.Swap(0)
-	r.BusyMicros, r.Latency = s.timing.Flush()
+	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), c.bytes.Swap(0)
+	r.BusyMicros, r.Latency = c.timing.Flush()
 	return r
 }
 
 // flushOutcomes returns and resets the outcome counts of all instances. If the gateway is
 // disconnected from the control plane, it also ejects instances that fail more than their peers.
-func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
+func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
 	rt.mu.Lock()
 	rows := rt.finalOutcomes
 	rt.finalOutcomes = nil
@@ -82,7 +82,7 @@ func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.Ins
 	var ejections []dispatch.Ejection
 	for gq, results := range byQueue {
 		gq.mu.Lock()
-		out, cs := gq.q.EvaluateOutliers(results, disconnected, now)
+		out, cs := gq.q.EvaluateOutliers(results, disconnected, uptime)
 		gq.executeLocked(cs, nil)
 		gq.mu.Unlock()
 		ejections = append(ejections, out...)

@@ -57,7 +57,7 @@ func (x *exchange) writeHead(c *upstreamConn) {
 		case "X-Forwarded-For", "X-Request-Id", "Content-Length":
 			continue
 		}
-		if hopByHop(k) || drop[k] && !isGatewayHeader(k) {
+		if hopByHop(k) || drop[k] && !isAlwaysForwardedHeader(k) {
 			continue
 		}
 		for _, v := range vs {
@@ -69,9 +69,9 @@ func (x *exchange) writeHead(c *upstreamConn) {
 	w.WriteString("\r\n")
 }
 
-// isGatewayHeader reports whether the gateway always sends the field, even if the client lists it as
-// hop-by-hop.
-func isGatewayHeader(key string) bool {
+// isAlwaysForwardedHeader reports whether a request header must reach the instance even if the
+// client's Connection header asks proxies to drop it.
+func isAlwaysForwardedHeader(key string) bool {
 	switch key {
 	case "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Request-Id":
 		return true

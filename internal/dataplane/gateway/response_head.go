@@ -100,6 +100,7 @@ type framing struct {
 	keepAlive bool  // the connection can be used again
 }
 
+// framing determines how the body is delimited. It drops redundant Content-Length headers from h.
 func (h responseHead) framing(method string) (framing, error) {
 	f := framing{length: -1, keepAlive: h.protoMinor == 1}
 	for _, v := range h.header["Connection"] {

@@ -11,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// router owns the request queues and updates them as the route table, views and hosts change. The
-// lock order is host.mu, router.mu, groupQueue.mu, outbox.mu.
-type router struct {
+// requestRouter owns the request queues and updates them as the route table, views and hosts change.
+// The lock order is host.mu, requestRouter.mu, groupQueue.mu, outbox.mu.
+type requestRouter struct {
 	mu            sync.Mutex
 	queues        map[dispatch.Key]*groupQueue
 	backends      map[string]*backend      // keyed by instance ID
@@ -40,7 +40,7 @@ type groupQueue struct {
 	responses atomic.Uint64
 	// view is the latest view of the service, or nil.
 	view   atomic.Pointer[view.Service]
-	router *router
+	router *requestRouter
 }
 
 // backend is the gateway's state for one instance.
@@ -63,8 +63,8 @@ type queueEntry struct {
 	rules    *dispatch.Rules
 }
 
-func newRouter(countersFor func(string) *statusCounters, views Views, zone string) *router {
-	rt := &router{
+func newRequestRouter(countersFor func(string) *statusCounters, views Views, zone string) *requestRouter {
+	rt := &requestRouter{
 		newQueue: dispatch.NewQueue,
 		queues:   map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone, countersFor: countersFor,
@@ -74,14 +74,14 @@ func newRouter(countersFor func(string) *statusCounters, views Views, zone strin
 }
 
 // applyTable installs a route table. Once it returns, no request is dispatched under an older one.
-func (rt *router) applyTable(t *routetable.Table) {
+func (rt *requestRouter) applyTable(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.applyTableLocked(t)
 }
 
 // applyInitialTable installs t unless a table has already been applied.
-func (rt *router) applyInitialTable(t *routetable.Table) {
+func (rt *requestRouter) applyInitialTable(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	if rt.index.Load() == nil {
@@ -89,7 +89,7 @@ func (rt *router) applyInitialTable(t *routetable.Table) {
 	}
 }
 
-func (rt *router) applyTableLocked(t *routetable.Table) {
+func (rt *requestRouter) applyTableLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
@@ -118,12 +118,12 @@ func (rt *router) applyTableLocked(t *routetable.Table) {
 }
 
 // awaitTableUpdate waits for any route table update in progress.
-func (rt *router) awaitTableUpdate() {
+func (rt *requestRouter) awaitTableUpdate() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 }
 
-func (rt *router) ensureQueueLocked(k dispatch.Key) *groupQueue {
+func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 	gq := rt.queues[k]
 	if gq == nil {
 		gq = &groupQueue{key: k, q: rt.newQueue(), router: rt}
@@ -136,7 +136,7 @@ func (rt *router) ensureQueueLocked(k dispatch.Key) *groupQueue {
 
 // pruneLocked deletes the queues that have no route, requests or instances. A request that still
 // refers to a deleted queue is routed again.
-func (rt *router) pruneLocked() {
+func (rt *requestRouter) pruneLocked() {
 	for k, gq := range rt.queues {
 		gq.mu.Lock()
 		if gq.q.Idle() {
@@ -146,7 +146,7 @@ func (rt *router) pruneLocked() {
 	}
 }
 
-func (rt *router) queuedRequestsByService() map[string]int {
+func (rt *requestRouter) queuedRequestsByService() map[string]int {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	out := map[string]int{}
@@ -186,13 +186,13 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 
 // enqueue submits a request and reports whether it was immediately assigned, rejected or rerouted.
 // Otherwise the caller must wait on t.ready. A full queue rejects all requests except retries.
-func (gq *groupQueue) enqueue(t *queueEntry, now time.Duration, retry bool) (decided bool) {
+func (gq *groupQueue) enqueue(t *queueEntry, uptime time.Duration, retry bool) (decided bool) {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
 	if retry {
-		return gq.executeLocked(gq.q.Resubmit(&t.Request, now), t)
+		return gq.executeLocked(gq.q.Resubmit(&t.Request, uptime), t)
 	}
-	return gq.executeLocked(gq.q.Submit(&t.Request, now), t)
+	return gq.executeLocked(gq.q.Submit(&t.Request, uptime), t)
 }
 
 // cancel removes a request from the queue. It returns false if the request was no longer waiting.
@@ -205,10 +205,10 @@ func (gq *groupQueue) cancel(t *queueEntry) bool {
 }
 
 // expire rejects a request that is still queued after its deadline, and reports whether it did.
-func (gq *groupQueue) expire(t *queueEntry, now time.Duration) bool {
+func (gq *groupQueue) expire(t *queueEntry, uptime time.Duration) bool {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
-	return gq.executeLocked(gq.q.Expire(&t.Request, now), t)
+	return gq.executeLocked(gq.q.Expire(&t.Request, uptime), t)
 }
 
 // releaseCredit frees the credit that a finished attempt held on this instance.

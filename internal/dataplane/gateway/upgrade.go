@@ -136,44 +136,44 @@ type tunnelSet struct {
 }
 
 // add tracks c. It returns false after shutdown has started.
-func (u *tunnelSet) add(c net.Conn) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.stopped {
+func (s *tunnelSet) add(c net.Conn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopped {
 		return false
 	}
-	if u.open == nil {
-		u.open = map[net.Conn]struct{}{}
+	if s.open == nil {
+		s.open = map[net.Conn]struct{}{}
 	}
-	u.open[c] = struct{}{}
+	s.open[c] = struct{}{}
 	return true
 }
 
-func (u *tunnelSet) remove(c net.Conn) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	delete(u.open, c)
-	if u.stopped && len(u.open) == 0 {
-		close(u.empty)
+func (s *tunnelSet) remove(c net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.open, c)
+	if s.stopped && len(s.open) == 0 {
+		close(s.empty)
 	}
 }
 
 // shutdown waits for the connections to close, and closes those that remain when ctx is done.
-func (u *tunnelSet) shutdown(ctx context.Context) {
-	u.mu.Lock()
-	u.stopped, u.empty = true, make(chan struct{})
-	n := len(u.open)
-	u.mu.Unlock()
+func (s *tunnelSet) shutdown(ctx context.Context) {
+	s.mu.Lock()
+	s.stopped, s.empty = true, make(chan struct{})
+	n := len(s.open)
+	s.mu.Unlock()
 	if n == 0 {
 		return
 	}
 	select {
-	case <-u.empty:
+	case <-s.empty:
 	case <-ctx.Done():
-		u.mu.Lock()
-		for c := range u.open {
+		s.mu.Lock()
+		for c := range s.open {
 			c.Close()
 		}
-		u.mu.Unlock()
+		s.mu.Unlock()
 	}
 }

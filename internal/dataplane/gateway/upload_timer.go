@@ -11,14 +11,14 @@ type uploadTimer struct {
 	waited   time.Duration
 }
 
-func (p *uploadTimer) nextReadTimeout() time.Duration {
-	return min(p.timeout, p.timeout+timeAtMinRate(p.received)-p.waited)
+func (t *uploadTimer) nextReadTimeout() time.Duration {
+	return min(t.timeout, t.timeout+timeAtMinRate(t.received)-t.waited)
 }
 
 // record accounts for a read that returned n bytes after waiting for d.
-func (p *uploadTimer) record(n int, d time.Duration) {
-	p.received += int64(n)
-	p.waited += d
+func (t *uploadTimer) record(n int, d time.Duration) {
+	t.received += int64(n)
+	t.waited += d
 }
 
 // timeAtMinRate returns the time that n bytes take at minBodyRate, up to an hour.

@@ -11,7 +11,7 @@ import (
 
 // applyView updates a service's instance health and weights. Once it returns, no request is
 // dispatched using an older view.
-func (rt *router) applyView(v *view.Service) {
+func (rt *requestRouter) applyView(v *view.Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.views[v.Name] = v
@@ -26,7 +26,7 @@ func (rt *router) applyView(v *view.Service) {
 }
 
 // subscribeLocked subscribes to the views of the live services in ix, and drops all other views.
-func (rt *router) subscribeLocked(ix *routeIndex) {
+func (rt *requestRouter) subscribeLocked(ix *routeIndex) {
 	if rt.viewSource == nil {
 		return
 	}
@@ -50,18 +50,18 @@ func (rt *router) subscribeLocked(ix *routeIndex) {
 }
 
 // failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
-func (rt *router) failOpen(now time.Duration) {
+func (rt *requestRouter) failOpen(uptime time.Duration) {
 	rt.mu.Lock()
 	queues := slices.Collect(maps.Values(rt.queues))
 	rt.mu.Unlock()
 	for _, gq := range queues {
 		gq.mu.Lock()
-		gq.executeLocked(gq.q.FailOpen(now), nil)
+		gq.executeLocked(gq.q.FailOpen(uptime), nil)
 		gq.mu.Unlock()
 	}
 }
 
-func (rt *router) currentViews() []*view.Service {
+func (rt *requestRouter) currentViews() []*view.Service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return slices.Collect(maps.Values(rt.views))

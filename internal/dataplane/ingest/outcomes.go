@@ -11,6 +11,7 @@ import (
 type Sink interface {
 	// AddWireBytes adds the size of a report, and of the requests that it covers, to the metrics.
 	AddWireBytes(reportBytes, trafficBytes uint64)
+	// SetCaller sets the client zone and revision to which later batches are attributed.
 	SetCaller(outcome.Caller)
 	// Submit processes a batch. It returns false if this server is not accepting reports.
 	Submit(sequence uint64, rows []outcome.Observation) bool
@@ -98,8 +99,8 @@ func decodeRelayBatch(m *pb.ReportMergedRequest) outcome.MergedBatch {
 }
 
 // subtotalToProto encodes the outcomes from one subset of callers, such as a zone.
-func subtotalToProto(p outcome.Subtotal) *pb.MergedPart {
-	return &pb.MergedPart{
+func subtotalToProto(p outcome.Subtotal) *pb.Subtotal {
+	return &pb.Subtotal{
 		Caller: uint32(p.LabelIndex), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.ExpectedMilliFailures,
 		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
 		Sources: convertAll(p.TopFailingClients, clientFailuresToProto), Unanswered: p.Unanswered,
@@ -107,7 +108,7 @@ func subtotalToProto(p outcome.Subtotal) *pb.MergedPart {
 }
 
 // subtotalFromProto decodes the outcomes from one subset of callers, such as a zone.
-func subtotalFromProto(m *pb.MergedPart) outcome.Subtotal {
+func subtotalFromProto(m *pb.Subtotal) outcome.Subtotal {
 	return outcome.Subtotal{LabelIndex: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), ExpectedMilliFailures: m.GetExpected(),
 		Reporters: outcome.ClientSet(m.GetReporters()), Failing: outcome.ClientSet(m.GetFailingReporters()), Refused: outcome.ClientSet(m.GetRefusedReporters()),
@@ -115,28 +116,28 @@ func subtotalFromProto(m *pb.MergedPart) outcome.Subtotal {
 	}}
 }
 
-func serviceSubtotalToProto(g outcome.ServiceSubtotal) *pb.MergedGroup {
-	return &pb.MergedGroup{
+func serviceSubtotalToProto(g outcome.ServiceSubtotal) *pb.ServiceSubtotal {
+	return &pb.ServiceSubtotal{
 		Service: g.Service, Revision: g.IsRevision, Caller: uint32(g.LabelIndex), Results: g.Results, Failed: g.Failed,
 		Reporters: uint64(g.Reporters), Failing: uint64(g.Failing),
 	}
 }
 
-func serviceSubtotalFromProto(m *pb.MergedGroup) outcome.ServiceSubtotal {
+func serviceSubtotalFromProto(m *pb.ServiceSubtotal) outcome.ServiceSubtotal {
 	return outcome.ServiceSubtotal{
 		Service: m.GetService(), IsRevision: m.GetRevision(), LabelIndex: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
 		Reporters: outcome.ClientSet(m.GetReporters()), Failing: outcome.ClientSet(m.GetFailing()),
 	}
 }
 
-func clientFailuresToProto(s outcome.ClientFailures) *pb.FailureSource {
-	return &pb.FailureSource{
+func clientFailuresToProto(s outcome.ClientFailures) *pb.ClientFailures {
+	return &pb.ClientFailures{
 		Identity: s.Identity, Results: s.Results, Failed: s.Failed,
 		Compared: s.Compared, Expected: s.ExpectedMilliFailures,
 	}
 }
 
-func clientFailuresFromProto(m *pb.FailureSource) outcome.ClientFailures {
+func clientFailuresFromProto(m *pb.ClientFailures) outcome.ClientFailures {
 	return outcome.ClientFailures{Identity: m.GetIdentity(), Sample: outcome.Sample{
 		Results: m.GetResults(), Failed: m.GetFailed(),
 		Compared: m.GetCompared(), ExpectedMilliFailures: m.GetExpected(),

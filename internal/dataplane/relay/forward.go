@@ -29,7 +29,7 @@ var _ viewclient.Forwarder = (*Relay)(nil)
 // reportedState records what has been sent to the control plane on the current stream.
 type reportedState struct {
 	relay   *pb.RelayState
-	tallies map[string]*pb.ServiceTally // subscriber counts and acknowledged versions, by service
+	tallies map[string]*pb.SubscriberCounts // subscriber counts and acknowledged versions, by service
 
 	retryDeadline time.Time // last reported time by which rate-limited subscribers will retry
 }
@@ -41,9 +41,9 @@ func (r *Relay) OnWelcome(e view.Epoch, region string) {
 }
 
 // OnView publishes a received view to subscribers.
-func (r *Relay) OnView(v *view.Service, c viewdiff.Change) { r.publish(v, c.Kind) }
+func (r *Relay) OnView(v *view.Service, c viewdiff.Change) { r.indexAndPublishView(v, c.Kind) }
 
-func (r *Relay) publish(v *view.Service, kind viewdiff.ChangeKind) {
+func (r *Relay) indexAndPublishView(v *view.Service, kind viewdiff.ChangeKind) {
 	r.outcomes.indexView(v)
 	r.server.Views.Publish(v, kind)
 }
@@ -98,7 +98,7 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 	}()
 	request, draining := r.takeRosterRequest(newStream)
 	if newStream {
-		r.reported, r.lastReportAt = reportedState{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
+		r.reported, r.lastReportAt = reportedState{tallies: map[string]*pb.SubscriberCounts{}}, time.Time{}
 		r.server.Acks.ResetReports()
 	}
 	if request != nil {
@@ -138,12 +138,12 @@ func (r *Relay) nextTally() *pb.SubscribeRequest {
 	r.lastReportAt = now
 	m := &pb.RelayTally{}
 	for _, t := range r.server.Inspector.TakeTallies() {
-		before := cmp.Or(r.reported.tallies[t.GetService()], &pb.ServiceTally{Service: t.GetService()})
+		before := cmp.Or(r.reported.tallies[t.GetService()], &pb.SubscriberCounts{Service: t.GetService()})
 		if proto.Equal(before, t) {
 			continue
 		}
 		// Session changes are not retained, so a tally that has any is always sent.
-		r.reported.tallies[t.GetService()] = &pb.ServiceTally{
+		r.reported.tallies[t.GetService()] = &pb.SubscriberCounts{
 			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Denied: t.GetDenied(),
 		}
 		m.Services = append(m.Services, t)

@@ -135,7 +135,7 @@ func (r *Relay) serveFromDisk() {
 	for _, v := range r.client.Status().Views {
 		r.lastUsed[v.Service] = now
 		if received := r.client.Received(v.Service); received != nil {
-			r.publish(received, viewdiff.Adds)
+			r.indexAndPublishView(received, viewdiff.Adds)
 		}
 	}
 	notify.Signal(r.resync)

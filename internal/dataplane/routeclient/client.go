@@ -284,11 +284,11 @@ func (c *Client) persist() bool {
 		return true
 	}
 	err := tableFile.Save(c.cfg.Path, cache.Snapshot())
-	c.recordWriteResult(cache, err)
+	c.recordCacheWriteResult(cache, err)
 	return err == nil
 }
 
-func (c *Client) recordWriteResult(cache *routetable.Cache, err error) {
+func (c *Client) recordCacheWriteResult(cache *routetable.Cache, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil {

@@ -35,105 +35,105 @@ type Entry struct {
 const removalLimitWindow = 10 * time.Minute
 
 // Received returns the view as the server sent it, or nil.
-func (h *Entry) Received() *view.Service {
-	if h == nil {
+func (entry *Entry) Received() *view.Service {
+	if entry == nil {
 		return nil
 	}
-	return h.received
+	return entry.received
 }
 
 // Serving returns the view to route by, or nil. It is normally the received view. If updates removed
 // too many endpoints too quickly, it still includes some of them; see [Entry].
-func (h *Entry) Serving() *view.Service {
-	if h == nil {
+func (entry *Entry) Serving() *view.Service {
+	if entry == nil {
 		return nil
 	}
-	return h.serving
+	return entry.serving
 }
 
 // NackReason explains why the client rejected (NACKed) the last update's endpoint removals. It is
 // empty if the update was applied in full.
-func (h *Entry) NackReason() string {
-	if h == nil {
+func (entry *Entry) NackReason() string {
+	if entry == nil {
 		return ""
 	}
-	return h.nackReason
+	return entry.nackReason
 }
 
 // Apply returns the entry that results from change. It rejects older versions and other regions, but
-// the caller must reject outdated leaders. now is a monotonic time.
+// the caller must reject outdated leaders.
 //
 // On error, the entry is returned unchanged. Request a full view after viewdiff.ErrBase or ErrDigest,
 // and disconnect after any other error.
-func (h *Entry) Apply(change viewdiff.Change, now time.Duration) (*Entry, error) {
+func (entry *Entry) Apply(change viewdiff.Change, uptime time.Duration) (*Entry, error) {
 	if change.Service == "" || change.To.Incarnation == "" || change.To.Incarnation != change.Epoch.Incarnation || change.To.Epoch != change.Epoch.Number {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", change.To, change.Service, change.Epoch, viewdiff.ErrMalformed)
+		return entry, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", change.To, change.Service, change.Epoch, viewdiff.ErrMalformed)
 	}
-	if received := h.Received(); received != nil && received.Version.Region != "" && change.To.Region != received.Version.Region {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOtherRegion, received.Version.Region)
+	if received := entry.Received(); received != nil && received.Version.Region != "" && change.To.Region != received.Version.Region {
+		return entry, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOtherRegion, received.Version.Region)
 	}
-	if top, known := h.highestVersion(change.To.Incarnation); known && change.To.Compare(top) == view.Older {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOlderVersion, top)
+	if top, known := entry.highestVersion(change.To.Incarnation); known && change.To.Compare(top) == view.Older {
+		return entry, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", change.To, change.Service, fence.ErrOlderVersion, top)
 	}
 	if !change.Full() && change.To.Compare(change.Base) == view.Incomparable {
-		return h, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", change.To, change.Service, change.Base, viewdiff.ErrBase)
+		return entry, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", change.To, change.Service, change.Base, viewdiff.ErrBase)
 	}
-	received, err := viewdiff.Apply(h.Received(), change)
+	received, err := viewdiff.Apply(entry.Received(), change)
 	if err != nil {
-		return h, err
+		return entry, err
 	}
-	next := &Entry{received: received, highestVersions: h.highestVersionsWith(change.To)}
-	next.limitEndpointRemovals(h, now)
+	next := &Entry{received: received, highestVersions: entry.highestVersionsWith(change.To)}
+	next.limitEndpointRemovals(entry, uptime)
 	return next, nil
 }
 
-// limitEndpointRemovals sets h.serving from h.received. If h.received is unexpectedly empty or
-// removes too many endpoints, h.serving keeps some of oldEntry's endpoints.
-func (h *Entry) limitEndpointRemovals(oldEntry *Entry, now time.Duration) {
-	h.serving = h.received // unless the shrink cap applies; see docs/concepts.md
+// limitEndpointRemovals sets entry.serving from entry.received. If entry.received is unexpectedly empty or
+// removes too many endpoints, entry.serving keeps some of oldEntry's endpoints.
+func (entry *Entry) limitEndpointRemovals(oldEntry *Entry, uptime time.Duration) {
+	entry.serving = entry.received // unless the shrink cap applies; see docs/concepts.md
 	old := oldEntry.Serving()
-	if old == nil || h.received.Deleted || h.received.Empty {
+	if old == nil || entry.received.Deleted || entry.received.Empty {
 		return
 	}
-	h.trackOrphans(oldEntry)
-	if len(h.received.Endpoints) == 0 && old.InRotation() > 0 {
-		h.removedAt = oldEntry.removedAt
-		h.keepInRotation(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
-		h.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
+	entry.trackOrphans(oldEntry)
+	if len(entry.received.Endpoints) == 0 && old.InRotation() > 0 {
+		entry.removedAt = oldEntry.removedAt
+		entry.keepInRotation(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
+		entry.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
 		return
 	}
-	removed := h.trackRemovals(oldEntry, now)
-	in := h.received.InRotation()
+	removed := entry.trackRemovals(oldEntry, uptime)
+	in := entry.received.InRotation()
 	var retained []view.Endpoint
 	for _, e := range removed {
-		floor := h.received.GuardFloor
-		if h.orphans[e.ID] { // not a health removal, so the policy does not apply
+		floor := entry.received.GuardFloor
+		if entry.orphans[e.ID] { // not a health removal, so the policy does not apply
 			floor = view.DefaultGuardFloor
 		}
-		if in+len(retained) < floor.MinEndpoints(in+len(h.removedAt)) {
+		if in+len(retained) < floor.MinEndpoints(in+len(entry.removedAt)) {
 			retained = append(retained, e)
 		}
 	}
 	if len(retained) > 0 {
-		h.nackReason = fmt.Sprintf("only %d endpoints would remain after %d health removals in 10 minutes; keeping %d of the removed endpoints in rotation", in, len(h.removedAt), len(retained))
-		h.keepInRotation(retained)
+		entry.nackReason = fmt.Sprintf("only %d endpoints would remain after %d health removals in 10 minutes; keeping %d of the removed endpoints in rotation", in, len(entry.removedAt), len(retained))
+		entry.keepInRotation(retained)
 		for _, e := range retained {
-			delete(h.removedAt, e.ID)
+			delete(entry.removedAt, e.ID)
 		}
 	}
 }
 
 // trackOrphans records which endpoints of oldEntry vanished when the control plane's database was
 // replaced. They may still be running, so they are not treated as deregistered.
-func (h *Entry) trackOrphans(oldEntry *Entry) {
-	foreign := oldEntry.received.Version.Compare(h.received.Version) == view.Incomparable
+func (entry *Entry) trackOrphans(oldEntry *Entry) {
+	foreign := oldEntry.received.Version.Compare(entry.received.Version) == view.Incomparable
 	if !foreign && len(oldEntry.orphans) == 0 {
 		return
 	}
-	h.orphans = map[string]bool{}
+	entry.orphans = map[string]bool{}
 	add := func(id string) {
-		if _, listed := h.received.Endpoint(id); !listed && (foreign || oldEntry.orphans[id]) {
-			h.orphans[id] = true
+		if _, listed := entry.received.Endpoint(id); !listed && (foreign || oldEntry.orphans[id]) {
+			entry.orphans[id] = true
 		}
 	}
 	for _, e := range oldEntry.serving.Endpoints {
@@ -146,51 +146,51 @@ func (h *Entry) trackOrphans(oldEntry *Entry) {
 
 // trackRemovals returns the endpoints that have left rotation since oldEntry, and records their
 // removal time. Deregistered endpoints and operator overrides do not count.
-func (h *Entry) trackRemovals(oldEntry *Entry, now time.Duration) (removed []view.Endpoint) {
-	h.removedAt = map[string]time.Duration{}
+func (entry *Entry) trackRemovals(oldEntry *Entry, uptime time.Duration) (removed []view.Endpoint) {
+	entry.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
-		e, listed := h.received.Endpoint(id)
-		return e.RemovalReason == view.RemovedByOverride || !listed && !h.orphans[id]
+		e, listed := entry.received.Endpoint(id)
+		return e.RemovalReason == view.RemovedByOverride || !listed && !entry.orphans[id]
 	}
 	for id, at := range oldEntry.removedAt {
-		if t, _ := h.received.Endpoint(id); !t.InRotation() && !exempt(id) && now-at <= removalLimitWindow {
-			h.removedAt[id] = at
+		if t, _ := entry.received.Endpoint(id); !t.InRotation() && !exempt(id) && uptime-at <= removalLimitWindow {
+			entry.removedAt[id] = at
 		}
 	}
-	for old, cur := range viewdiff.ChangedEndpoints(oldEntry.serving.Endpoints, h.received.Endpoints) {
+	for old, cur := range viewdiff.ChangedEndpoints(oldEntry.serving.Endpoints, entry.received.Endpoints) {
 		if old != nil && old.InRotation() && (cur == nil || !cur.InRotation()) && !exempt(old.ID) {
 			removed = append(removed, *old)
-			h.removedAt[old.ID] = now
+			entry.removedAt[old.ID] = uptime
 		}
 	}
 	return removed
 }
 
 // keepInRotation keeps routing to the given endpoints, although the received view removed them.
-func (h *Entry) keepInRotation(retained []view.Endpoint) {
-	serving := *h.received
-	serving.Endpoints = viewdiff.MergeEndpoints(h.received.Endpoints, retained, nil)
-	viewdiff.StoreDigest(&serving, h.received)
-	h.serving = &serving
+func (entry *Entry) keepInRotation(retained []view.Endpoint) {
+	serving := *entry.received
+	serving.Endpoints = viewdiff.MergeEndpoints(entry.received.Endpoints, retained, nil)
+	viewdiff.StoreDigest(&serving, entry.received)
+	entry.serving = &serving
 }
 
 // highestVersion returns the newest view version seen in the given incarnation, if any.
-func (h *Entry) highestVersion(incarnation string) (view.Version, bool) {
-	if h == nil {
+func (entry *Entry) highestVersion(incarnation string) (view.Version, bool) {
+	if entry == nil {
 		return view.Version{}, false
 	}
-	i := slices.IndexFunc(h.highestVersions, func(v view.Version) bool { return v.Incarnation == incarnation })
+	i := slices.IndexFunc(entry.highestVersions, func(v view.Version) bool { return v.Incarnation == incarnation })
 	if i < 0 {
 		return view.Version{}, false
 	}
-	return h.highestVersions[i], true
+	return entry.highestVersions[i], true
 }
 
 // highestVersionsWith returns a copy of highestVersions with v as the entry for v's incarnation.
-func (h *Entry) highestVersionsWith(v view.Version) (out []view.Version) {
-	if h != nil {
-		out = slices.DeleteFunc(slices.Clone(h.highestVersions), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
+func (entry *Entry) highestVersionsWith(v view.Version) (out []view.Version) {
+	if entry != nil {
+		out = slices.DeleteFunc(slices.Clone(entry.highestVersions), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
 	}
 	out = append(out, v)
 	return out[max(0, len(out)-fence.MaxIncarnations):]
@@ -209,12 +209,12 @@ type ServiceSnapshot struct {
 	OrphanIDs []string `json:"inherited,omitempty"`
 }
 
-// Snapshot returns the state to persist. h must not be nil.
-func (h *Entry) Snapshot() ServiceSnapshot {
-	s := ServiceSnapshot{Received: *h.received, RemovedIDs: slices.Sorted(maps.Keys(h.removedAt)), NackReason: h.nackReason, HighestVersions: h.highestVersions}
-	s.OrphanIDs = slices.Sorted(maps.Keys(h.orphans))
-	for _, e := range h.serving.Endpoints {
-		if t, received := h.received.Endpoint(e.ID); !received || t != e {
+// Snapshot returns the state to persist. entry must not be nil.
+func (entry *Entry) Snapshot() ServiceSnapshot {
+	s := ServiceSnapshot{Received: *entry.received, RemovedIDs: slices.Sorted(maps.Keys(entry.removedAt)), NackReason: entry.nackReason, HighestVersions: entry.highestVersions}
+	s.OrphanIDs = slices.Sorted(maps.Keys(entry.orphans))
+	for _, e := range entry.serving.Endpoints {
+		if t, received := entry.received.Endpoint(e.ID); !received || t != e {
 			s.KeptEndpoints = append(s.KeptEndpoints, e)
 		}
 	}
@@ -222,11 +222,11 @@ func (h *Entry) Snapshot() ServiceSnapshot {
 }
 
 // RestoreService rebuilds an Entry from a snapshot. It treats recent removals of unhealthy endpoints
-// as having happened at now, because monotonic times do not survive a restart.
-func RestoreService(s ServiceSnapshot, now time.Duration) *Entry {
+// as having just happened, because uptimes do not survive a restart.
+func RestoreService(s ServiceSnapshot, uptime time.Duration) *Entry {
 	h := &Entry{received: &s.Received, serving: &s.Received, removedAt: make(map[string]time.Duration, len(s.RemovedIDs)), nackReason: s.NackReason, highestVersions: s.HighestVersions}
 	for _, id := range s.RemovedIDs {
-		h.removedAt[id] = now
+		h.removedAt[id] = uptime
 	}
 	h.orphans = make(map[string]bool, len(s.OrphanIDs))
 	for _, id := range s.OrphanIDs {

@@ -136,7 +136,7 @@ func Open(cfg Config) (*Client, error) {
 	h.servers = serverList{cfg: &h.cfg, persistNeeded: h.persistNeeded, failed: map[string]bool{}}
 	h.conn = connection{cfg: &h.cfg, statusChanged: &h.statusChanged}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		h.warnLocked("cannot create the endpoint cache directory: " + err.Error())
+		h.recordWarningLocked("cannot create the endpoint cache directory: " + err.Error())
 	}
 	h.loadCacheFiles()
 	return h, nil
@@ -182,7 +182,7 @@ func (c *Client) Has(service string) bool {
 	return x != nil && !x.hasNoView()
 }
 
-func (x *serviceState) hasNoView() bool { return x.current == nil && x.undecoded == nil }
+func (s *serviceState) hasNoView() bool { return s.current == nil && s.undecoded == nil }
 
 // SetSubscriptions replaces the subscriptions and deletes all other views from memory and disk. Until
 // it is called, all persisted views are retained.
@@ -350,7 +350,7 @@ func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) e
 		return err
 	}
 	if foreign {
-		c.warnLocked("the control plane's database was replaced: epoch " + e.String())
+		c.recordWarningLocked("the control plane's database was replaced: epoch " + e.String())
 	}
 	if c.leader.Last() != e {
 		c.leaderSeq++
@@ -390,7 +390,7 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 	}
 	c.cfg.OnEvent(Event{Kind: ViewApplied, Service: change.Service, Version: change.To})
 	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
-		c.warnLocked("service " + change.Service + ": " + text)
+		c.recordWarningLocked("service " + change.Service + ": " + text)
 		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
 	x.current, x.rejectReason, x.limitExceeded = next, "", false

@@ -48,7 +48,7 @@ func viewFilePath(dir, service string) string {
 func (c *Client) loadCacheFiles() {
 	entries, err := os.ReadDir(c.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.warnLocked("cannot read the endpoint cache directory: " + err.Error())
+		c.recordWarningLocked("cannot read the endpoint cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
@@ -63,7 +63,7 @@ func (c *Client) loadCacheFiles() {
 	got := leaderFile.Load(filepath.Join(c.cfg.Dir, leaderFileName), &c.leader)
 	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysFileName), &c.servers.announced).Warnings...)
 	for _, n := range notes {
-		c.warnLocked(n)
+		c.recordWarningLocked(n)
 	}
 	c.servers.persisted = c.servers.announced
 }
@@ -92,13 +92,13 @@ func readViews(dir string, services []string) []loadedView {
 
 func (c *Client) addViewFromDisk(service string, f loadedView) {
 	for _, n := range f.Warnings {
-		c.warnLocked("service " + service + ": " + n)
+		c.recordWarningLocked("service " + service + ": " + n)
 	}
 	if !f.Found {
 		return
 	}
 	if f.Received.Name != service || f.Received.Version.IsZero() {
-		c.warnLocked(cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
+		c.recordWarningLocked(cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
 		return
 	}
 	c.entries[service] = &serviceState{undecoded: &f.lazyView}
@@ -115,7 +115,7 @@ func (c *Client) decodeLocked(service string, x *serviceState) {
 	}
 	x.undecoded = nil
 	if err := d.decode(); err != nil {
-		c.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
+		c.recordWarningLocked("service " + service + ": " + cachefile.MoveCorrupt(viewFilePath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
@@ -128,7 +128,7 @@ func (c *Client) persist() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
-		c.warnLocked(err.Error())
+		c.recordWarningLocked(err.Error())
 	}
 	c.persistErr = err
 	c.statusChanged.Notify()

@@ -429,7 +429,7 @@ func (c *Client) recordRejections(services []*pb.ServiceRejection) {
 		if x := c.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
 			x.rejectReason, x.limitExceeded = r.GetReason(), isLimitExceeded(r)
 			c.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
-			c.warnLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
+			c.recordWarningLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
 		}
 	}
 }

@@ -73,19 +73,19 @@ func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 	return v, s.Age, s.Connected
 }
 
-func (x *serviceState) status(service string) ViewStatus {
-	v := ViewStatus{Service: service, NackReason: x.current.NackReason(), RejectReason: x.rejectReason, LimitExceeded: x.limitExceeded}
-	if d := x.undecoded; d != nil {
+func (s *serviceState) status(service string) ViewStatus {
+	v := ViewStatus{Service: service, NackReason: s.current.NackReason(), RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded}
+	if d := s.undecoded; d != nil {
 		v.Version, v.PersistedVersion, v.Source, v.NackReason = d.Received.Version, d.Received.Version, cachefile.SourceDisk, d.NackReason
 		return v
 	}
-	if t := x.current.Received(); t != nil {
+	if t := s.current.Received(); t != nil {
 		v.Version, v.Source = t.Version, cachefile.SourceStream
-		if x.current == x.fromDisk {
+		if s.current == s.fromDisk {
 			v.Source = cachefile.SourceDisk
 		}
 	}
-	if t := x.persisted.Received(); t != nil {
+	if t := s.persisted.Received(); t != nil {
 		v.PersistedVersion = t.Version
 	}
 	return v
@@ -95,13 +95,13 @@ func (x *serviceState) status(service string) ViewStatus {
 func (c *Client) Warn(text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.warnLocked(text)
+	c.recordWarningLocked(text)
 }
 
 // Changed returns a channel that is closed when any Status field other than Age next changes.
 func (c *Client) Changed() <-chan struct{} { return c.statusChanged.Wait() }
 
-func (c *Client) warnLocked(text string) {
+func (c *Client) recordWarningLocked(text string) {
 	if n := len(c.warnings); n > 0 && c.warnings[n-1] == text {
 		return
 	}

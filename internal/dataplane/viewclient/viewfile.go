@@ -47,12 +47,12 @@ func unmarshalView(body []byte, into any) error {
 }
 
 // decode decodes the view and verifies its digest.
-func (d *lazyView) decode() error {
+func (lv *lazyView) decode() error {
 	var p pb.ViewChange
-	if err := proto.Unmarshal(d.content, &p); err != nil {
+	if err := proto.Unmarshal(lv.content, &p); err != nil {
 		return err
 	}
-	c, err := wire.Change(&p, d.Received.Version.Region, d.Received.Epoch)
+	c, err := wire.Change(&p, lv.Received.Version.Region, lv.Received.Epoch)
 	if err != nil {
 		return err
 	}
@@ -60,6 +60,6 @@ func (d *lazyView) decode() error {
 	if err != nil {
 		return err
 	}
-	d.Received = *v
+	lv.Received = *v
 	return nil
 }

@@ -41,7 +41,7 @@ func (s staticHosts) Assign(context.Context, view.Epoch, string, service.Assignm
 
 func (s staticHosts) Stop(context.Context, view.Epoch, string, service.Stop) error { return nil }
 
-func (s staticHosts) Release(context.Context, view.Epoch, string, service.ExitPermission) error {
+func (s staticHosts) PermitExit(context.Context, view.Epoch, string, service.ExitPermission) error {
 	return nil
 }
 

@@ -170,8 +170,8 @@ func (m *killableHosts) Stop(ctx context.Context, e view.Epoch, host string, s s
 	return m.command(func() error { return m.Sim.Stop(ctx, e, host, s) })
 }
 
-func (m *killableHosts) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
-	return m.command(func() error { return m.Sim.Release(ctx, e, host, r) })
+func (m *killableHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+	return m.command(func() error { return m.Sim.PermitExit(ctx, e, host, r) })
 }
 
 // testWriter writes to the test's output.

@@ -70,7 +70,7 @@ func (m *hostMonitor) permitExits(ctx context.Context, states []fleet.HostState)
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)
-		err := m.hosts.Release(limited, m.leadership.Epoch(), h.Name, r)
+		err := m.hosts.PermitExit(limited, m.leadership.Epoch(), h.Name, r)
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot notify a host that it may finish shutting down", "host", h.Name, "error", err)

@@ -31,8 +31,8 @@ type Hosts interface {
 	// Stop stops a slot. It returns nil once the host has persisted the command; the exit appears later
 	// in States. Stopping an unknown slot succeeds.
 	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
-	// Release lets a host that is shutting down exit. It has no effect on other hosts.
-	Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
+	// PermitExit lets a host that is shutting down exit. It has no effect on other hosts.
+	PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
 }
 
 // Gateways distributes route tables to gateways and reports their state.

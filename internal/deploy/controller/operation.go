@@ -84,13 +84,13 @@ func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duratio
 
 func (o *operation) snapshot() *service.Snapshot { return o.cache.snapshot(o.service) }
 
-// commit stores the staged items in one transaction and returns its sequence number. See
-// writer.commit for the types of item.
-func (o *operation) commit(ctx context.Context, staged ...any) (uint64, error) {
+// commit applies store writes and precondition checks in one transaction, and returns its sequence
+// number. Each item is a store.Write, []store.Write or store.Check.
+func (o *operation) commit(ctx context.Context, items ...any) (uint64, error) {
 	if o.freesSpace {
-		staged = append(staged, useReservedSpace{})
+		items = append(items, useReservedSpace{})
 	}
-	return o.writer.commit(ctx, staged...)
+	return o.writer.commit(ctx, items...)
 }
 
 // eventWrite builds a store write that adds an event about saga r to the service's history.

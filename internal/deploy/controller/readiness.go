@@ -92,27 +92,27 @@ func (rd *readiness) newRevertTracker(rev service.Revision) *readyTracker {
 }
 
 // countReady returns the number of ready slots and the time until another may become ready.
-func (w *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
+func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState) (n int, recheck time.Duration) {
 	for _, s := range slots {
-		if i, ok := newestInstance(w.rev.Processes(s.ID, cs)); ok && len(i.LastLines) > 0 {
-			w.lastOutput[s.ID] = i.LastLines
+		if i, ok := newestInstance(t.rev.Processes(s.ID, cs)); ok && len(i.LastLines) > 0 {
+			t.lastOutput[s.ID] = i.LastLines
 		}
 		if !cs.Hosts[s.Host].Reachable() {
-			w.unreachableHosts[s.Host] = true
+			t.unreachableHosts[s.Host] = true
 		}
-		live, ok := findLive(w.rev.Processes(s.ID, cs), s.Host, w.restartGeneration)
+		live, ok := findLive(t.rev.Processes(s.ID, cs), s.Host, t.restartGeneration)
 		if h := cs.Hosts[s.Host]; !ok || !h.Reachable() {
-			delete(w.liveInstances, s.ID)
+			delete(t.liveInstances, s.ID)
 			continue
 		}
-		seen, known := w.liveInstances[s.ID]
+		seen, known := t.liveInstances[s.ID]
 		if !known || seen.id != live.ID {
 			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}
-			w.liveInstances[s.ID] = seen
+			t.liveInstances[s.ID] = seen
 		}
-		left := w.minReady - max(time.Since(seen.since), live.LiveFor)
+		left := t.minReady - max(time.Since(seen.since), live.LiveFor)
 		if left <= 0 {
-			if left += w.healthTimeout; w.checkHealth(s, live) || w.healthTimeout > 0 && left <= 0 {
+			if left += t.healthTimeout; t.checkHealth(s, live) || t.healthTimeout > 0 && left <= 0 {
 				n++
 				continue
 			}
@@ -125,14 +125,14 @@ func (w *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 }
 
 // checkHealth reports whether the instance may receive traffic, and records the reason if not.
-func (w *readyTracker) checkHealth(s service.Slot, i fleet.Instance) bool {
-	if w.isHealthy == nil {
+func (t *readyTracker) checkHealth(s service.Slot, i fleet.Instance) bool {
+	if t.isHealthy == nil {
 		return true
 	}
-	ok, reason := w.isHealthy(i.ID)
-	w.unhealthyReasons[s.ID] = reason
+	ok, reason := t.isHealthy(i.ID)
+	t.unhealthyReasons[s.ID] = reason
 	if ok {
-		delete(w.unhealthyReasons, s.ID)
+		delete(t.unhealthyReasons, s.ID)
 	}
 	return ok
 }
@@ -183,16 +183,16 @@ const crashLoopDelay = 3 * time.Second
 
 // checkFatal returns an error if waiting longer is pointless, because a host is lost or an instance
 // keeps exiting.
-func (w *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState) error {
+func (t *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState) error {
 	for _, s := range slots {
 		var f *saga.Failure
 		if cs.Lost(s.Host) {
 			f = newFailure(service.FailureHostUnreachable, "lost contact with host %s, which runs instance %s", s.Host, s.ID)
 		} else {
-			f = w.checkCrashLoop(s, cs)
+			f = t.checkCrashLoop(s, cs)
 		}
 		if f != nil {
-			f.LastLines = w.lastOutput[s.ID]
+			f.LastLines = t.lastOutput[s.ID]
 			return f
 		}
 	}
@@ -200,23 +200,23 @@ func (w *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState
 }
 
 // checkCrashLoop returns a failure if the slot's process has exited more than maxRestarts times.
-func (w *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
-	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < w.restartGeneration }
-	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, cs)), replaced))
+func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
+	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < t.restartGeneration }
+	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(t.rev.Processes(s.ID, cs)), replaced))
 	if !ok {
 		return nil
 	}
 	if i.HostError { // failed launches do not count against the release
-		w.initialRestarts[s.ID] = i.Restarts + 1
-	} else if _, seen := w.initialRestarts[s.ID]; !seen {
-		w.initialRestarts[s.ID] = i.Restarts
+		t.initialRestarts[s.ID] = i.Restarts + 1
+	} else if _, seen := t.initialRestarts[s.ID]; !seen {
+		t.initialRestarts[s.ID] = i.Restarts
 	}
-	exits, last := i.Restarts-w.initialRestarts[s.ID], i.PreviousExit
+	exits, last := i.Restarts-t.initialRestarts[s.ID], i.PreviousExit
 	if i.State == fleet.InstanceExited {
 		exits, last = exits+1, i.Detail
-		if at, seen := w.exitedAt[i.ID]; !seen {
-			w.exitedAt[i.ID] = time.Now()
-		} else if time.Since(at) >= crashLoopDelay && !i.HostError && !w.unreachableHosts[s.Host] {
+		if at, seen := t.exitedAt[i.ID]; !seen {
+			t.exitedAt[i.ID] = time.Now()
+		} else if time.Since(at) >= crashLoopDelay && !i.HostError && !t.unreachableHosts[s.Host] {
 			exits = i.Restarts + 1
 		}
 	}
@@ -229,15 +229,15 @@ func (w *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) 
 
 // notReadyError explains why the slots were not ready in time. If several failed, it prefers a
 // failure caused by the deployed program to one caused by Fairlead.
-func (w *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterState, messagePrefix string) error {
+func (t *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterState, messagePrefix string) error {
 	var first *saga.Failure
 	for _, s := range slots {
-		f := w.diagnoseSlot(s, cs, messagePrefix)
+		f := t.diagnoseSlot(s, cs, messagePrefix)
 		if f == nil {
 			continue
 		}
-		f.LastLines = w.lastOutput[s.ID]
-		if w.unreachableHosts[s.Host] {
+		f.LastLines = t.lastOutput[s.ID]
+		if t.unreachableHosts[s.Host] {
 			f.Code = service.FailureHostUnreachable
 		}
 		if service.IsReleaseFailure(f.Code) {
@@ -249,19 +249,19 @@ func (w *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterSt
 }
 
 // diagnoseSlot explains why the slot's instance is not ready, or returns nil if it is ready.
-func (w *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, messagePrefix string) *saga.Failure {
+func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, messagePrefix string) *saga.Failure {
 	code := service.FailureNotReady
-	if seen, ok := w.liveInstances[s.ID]; ok && time.Since(seen.since) >= w.minReady {
-		if w.unhealthyReasons[s.ID] == "" {
+	if seen, ok := t.liveInstances[s.ID]; ok && time.Since(seen.since) >= t.minReady {
+		if t.unhealthyReasons[s.ID] == "" {
 			return nil
 		}
-		if w.isHealthUnknown(seen.id) {
+		if t.isHealthUnknown(seen.id) {
 			code = saga.CodePlatformError
 		}
 		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
-			messagePrefix, seen.id, s.ID, s.Host, w.unhealthyReasons[s.ID])
+			messagePrefix, seen.id, s.ID, s.Host, t.unhealthyReasons[s.ID])
 	}
-	i, ok := newestInstance(w.rev.Processes(s.ID, cs))
+	i, ok := newestInstance(t.rev.Processes(s.ID, cs))
 	if !ok {
 		return newFailure(service.FailureHostError, "%s: host %s does not report instance %s", messagePrefix, s.Host, s.ID)
 	}
@@ -269,7 +269,7 @@ func (w *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, me
 		code = service.FailureHostError
 	}
 	text := describeInstance(s, i)
-	if seen, ok := w.liveInstances[s.ID]; ok && seen.id == i.ID {
+	if seen, ok := t.liveInstances[s.ID]; ok && seen.id == i.ID {
 		text += ", but has not been up long enough"
 	}
 	return newFailure(code, "%s: %s", messagePrefix, text)

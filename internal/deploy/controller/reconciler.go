@@ -183,6 +183,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 	}
 }
 
+// sameWork reports whether a and b have the same kind, revision, saga ID and saga version.
 func sameWork(a, b service.Work) bool {
 	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.SagaVersion == b.SagaVersion
 }

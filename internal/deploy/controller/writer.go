@@ -27,12 +27,12 @@ type writer struct {
 	ids        *idGenerator
 }
 
-// commit stores the staged items in one transaction and returns its sequence number. Each item is a
+// commit applies items in one transaction and returns its sequence number. Each item is a
 // store.Write, []store.Write, store.Check or useReservedSpace. On a conflict, commit waits for the
 // cache to catch up and returns saga.ErrStale.
-func (w *writer) commit(ctx context.Context, staged ...any) (uint64, error) {
+func (w *writer) commit(ctx context.Context, items ...any) (uint64, error) {
 	var tx store.Transaction
-	for _, x := range staged {
+	for _, x := range items {
 		switch x := x.(type) {
 		case store.Write:
 			tx.Writes = append(tx.Writes, x)

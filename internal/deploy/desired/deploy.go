@@ -105,9 +105,9 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 	if d.NoTraffic || d.Tag != "" {
 		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
 	}
-	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !targetsLatest(t) })
+	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !targetsLatestRevision(t) })
 	newState.Traffic = nil
-	if len(parts) == 1 && targetsLatest(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
+	if len(parts) == 1 && targetsLatestRevision(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
 		return nil // an empty split means 100% to the latest revision
 	}
 	set, err := service.SetTraffic(*newState, parts, nil, revisions)
@@ -118,7 +118,7 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 	return nil
 }
 
-func targetsLatest(t service.Target) bool {
+func targetsLatestRevision(t service.Target) bool {
 	return t.Revision == "" || t.Revision == service.LatestRevision
 }
 

@@ -75,7 +75,7 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 func (sv *supervisor) adoptLocked(r instanceRecord) (inst *instance, running bool) {
 	inst = sv.launcher.newInstance(r)
 	inst.adopted = true
-	inst.wasLive, inst.lastListening = r.Offered, time.Now()
+	inst.wasLive, inst.lastListening = r.Announced, time.Now()
 	if s := sv.slots[inst.slotID()]; r.Boot == sv.bootID && r.Pid != 0 && s != nil {
 		if proc, err := process.Adopt(r.ID, r.Pid, r.Start); err == nil {
 			inst.proc = proc
@@ -91,7 +91,7 @@ func (sv *supervisor) adoptLocked(r instanceRecord) (inst *instance, running boo
 		}
 	}
 	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", inst.slotID())
-	sv.credits.RecordExit(r.ID, r.Port, r.Offered)
+	sv.credits.RecordExit(r.ID, r.Port, r.Announced)
 	return inst, false
 }
 

@@ -44,10 +44,13 @@ type controlClient struct {
 
 // slotManager starts and stops instances as the control plane commands, and reports their state.
 type slotManager interface {
+	// assign starts or updates the slot that the assignment names.
 	assign(service.Assignment) error
 	stopSlot(service.Stop) error
 	fullReport() *pb.HostReport
+	// deltaReport returns the changes since the last report, or nil if there are none.
 	deltaReport() *pb.HostReport
+	// reportPending returns a channel that is signaled when there are changes to report.
 	reportPending() <-chan struct{}
 }
 

@@ -116,8 +116,8 @@ func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) strin
 // applyReadiness updates the instance's state from a readiness check. periodic is true if a timer
 // started the check. settled means that the instance is ready or stopping, so checks can slow down.
 func (sv *supervisor) applyReadiness(inst *instance, result readinessResult, periodic bool) (settled bool) {
-	if result.ready && !inst.rec.Offered {
-		inst.rec.Offered = true // recorded before any gateway can hold credits
+	if result.ready && !inst.rec.Announced {
+		inst.rec.Announced = true // recorded before any gateway can hold credits
 		if err := sv.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
 			sv.log.Error("cannot record that an instance was offered to gateways", "instance", inst.rec.ID, "error", err)
 		}

@@ -61,11 +61,11 @@ type instanceRecord struct {
 	Restarts   int                `json:"restarts"`
 	Port       int                `json:"port"`
 	Dir        string             `json:"dir,omitempty"` // deleted with the instance
-	// Offered is true if gateways may know about the instance.
-	Offered bool   `json:"offered,omitempty"`
-	Boot    string `json:"boot"` // the machine's boot ID at launch
-	Pid     int    `json:"pid,omitempty"`
-	Start   uint64 `json:"start,omitempty"` // process start, in clock ticks since boot
+	// Announced is true if gateways may know about the instance.
+	Announced bool   `json:"offered,omitempty"`
+	Boot      string `json:"boot"` // the machine's boot ID at launch
+	Pid       int    `json:"pid,omitempty"`
+	Start     uint64 `json:"start,omitempty"` // process start, in clock ticks since boot
 }
 
 // Check returns an error if the record does not match its file name or has an invalid slot.

@@ -123,7 +123,7 @@ func (rc *recovery) saveRebuilt(list []*instance) {
 // rebuildRecord reconstructs an instance's record from its running process. On error, it returns a
 // partial record.
 func (rc *recovery) rebuildRecord(id string, p process.InstanceProcess) (instanceRecord, error) {
-	r := instanceRecord{ID: id, Boot: rc.bootID, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
+	r := instanceRecord{ID: id, Boot: rc.bootID, Pid: p.PID, Start: p.Start, Announced: true, Dir: rc.findInstanceDir(id)}
 	if stored, ok := rc.records[id]; ok {
 		stored.Pid, stored.Start = p.PID, p.Start
 		return stored, nil
@@ -138,7 +138,7 @@ func (rc *recovery) rebuildRecord(id string, p process.InstanceProcess) (instanc
 	a := &r.Assignment
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" || r.Port <= 0 || r.Port > 65535 {
 		if r.Port <= 0 || r.Port > 65535 {
-			r.Port, r.Offered = 0, false // it cannot have been offered without a port
+			r.Port, r.Announced = 0, false // it cannot have been offered without a port
 		}
 		return r, fmt.Errorf("the process environment lacks a valid slot, service, revision or port")
 	}

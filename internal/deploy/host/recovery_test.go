@@ -29,7 +29,7 @@ func killedHost(t *testing.T) (dir string, old *pb.InstanceReport) {
 	c := startHostProcess(t, dir)
 	waitFor(t, "the instance responds", func() bool {
 		records := host.InstanceRecords(dir)
-		return len(records) == 1 && records[0].Offered && responds("127.0.0.1:"+strconv.Itoa(records[0].Port))
+		return len(records) == 1 && records[0].Announced && responds("127.0.0.1:"+strconv.Itoa(records[0].Port))
 	})
 	kill(t, c)
 	records := host.InstanceRecords(dir)[0]

@@ -25,15 +25,15 @@ func newPendingReport() pendingReport {
 	return pendingReport{changed: map[string]bool{}, removed: map[string]bool{}, ready: make(chan struct{}, 1)}
 }
 
-func (o *pendingReport) markChangedLocked(inst *instance) {
-	o.changed[inst.rec.ID] = true
-	notify.Signal(o.ready)
+func (r *pendingReport) markChangedLocked(inst *instance) {
+	r.changed[inst.rec.ID] = true
+	notify.Signal(r.ready)
 }
 
-func (o *pendingReport) markRemovedLocked(inst *instance) {
-	delete(o.changed, inst.rec.ID)
-	o.removed[inst.rec.ID] = true
-	notify.Signal(o.ready)
+func (r *pendingReport) markRemovedLocked(inst *instance) {
+	delete(r.changed, inst.rec.ID)
+	r.removed[inst.rec.ID] = true
+	notify.Signal(r.ready)
 }
 
 // fullReport returns the state of all slots and instances for the leader, and clears unsent changes.
@@ -77,7 +77,7 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 		Detail: inst.detail, ExitStatus: inst.exitStatus, Adopted: inst.adopted, HostError: inst.hostError,
 	}
 	for _, gateway := range slices.Sorted(maps.Keys(strandedCredits)) {
-		r.StrandedCredits = append(r.StrandedCredits, &pb.StrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})
+		r.StrandedCredits = append(r.StrandedCredits, &pb.InstanceStrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})
 	}
 	r.AssignmentToken = inst.assignmentToken()
 	r.SelfReport = wire.SelfReportProto(inst.selfReport)

@@ -225,23 +225,23 @@ func fieldTypes(t reflect.Type) map[string]reflect.Type {
 }
 
 // validate checks the manifest's structure. The settings are validated later, as for any deploy.
-func (d Service) validate() error {
-	if d.APIVersion != "fairlead.dev/v1" && d.APIVersion != "serving.knative.dev/v1" {
-		return errcode.New(errcode.Invalid, "use apiVersion: fairlead.dev/v1", "unsupported apiVersion %q", d.APIVersion)
+func (s Service) validate() error {
+	if s.APIVersion != "fairlead.dev/v1" && s.APIVersion != "serving.knative.dev/v1" {
+		return errcode.New(errcode.Invalid, "use apiVersion: fairlead.dev/v1", "unsupported apiVersion %q", s.APIVersion)
 	}
-	if d.Kind != "Service" {
-		return errcode.New(errcode.Invalid, "use kind: Service", "unsupported kind %q", d.Kind)
+	if s.Kind != "Service" {
+		return errcode.New(errcode.Invalid, "use kind: Service", "unsupported kind %q", s.Kind)
 	}
-	if err := naming.CheckServiceName(d.Metadata.Name); err != nil {
+	if err := naming.CheckServiceName(s.Metadata.Name); err != nil {
 		return err
 	}
-	if n := len(d.Spec.Template.Spec.Containers); n != 1 {
-		return errcode.New(errcode.Invalid, "list exactly one entry in spec.template.spec.containers", "service %s has %d containers, expected 1", d.Metadata.Name, n)
+	if n := len(s.Spec.Template.Spec.Containers); n != 1 {
+		return errcode.New(errcode.Invalid, "list exactly one entry in spec.template.spec.containers", "service %s has %d containers, expected 1", s.Metadata.Name, n)
 	}
-	if d.Fairlead.Instances < 0 {
-		return errcode.New(errcode.Invalid, "set fairlead.instances to 1 or more, or omit it to keep the current count", "invalid instance count %d", d.Fairlead.Instances)
+	if s.Fairlead.Instances < 0 {
+		return errcode.New(errcode.Invalid, "set fairlead.instances to 1 or more, or omit it to keep the current count", "invalid instance count %d", s.Fairlead.Instances)
 	}
-	for _, t := range d.Spec.Traffic {
+	for _, t := range s.Spec.Traffic {
 		if t.LatestRevision == (t.RevisionName != "") {
 			return errcode.New(errcode.Invalid, "", "each spec.traffic entry must set exactly one of latestRevision: true and revisionName")
 		}
@@ -250,27 +250,27 @@ func (d Service) validate() error {
 }
 
 // Command returns the program and its arguments.
-func (d Service) Command() []string {
-	c := d.Spec.Template.Spec.Containers[0]
+func (s Service) Command() []string {
+	c := s.Spec.Template.Spec.Containers[0]
 	return slices.Concat(c.Command, c.Args)
 }
 
 // template builds the revision template. Omitted fields get their defaults, not the deployed values.
-func (d Service) template(artifact string) (service.Template, error) {
-	spec := d.Spec.Template.Spec
+func (s Service) template(artifact string) (service.Template, error) {
+	spec := s.Spec.Template.Spec
 	c := spec.Containers[0]
 	t := service.Template{
-		Command: d.Command(), Dir: c.WorkingDir, ReadyPath: c.ReadinessProbe.HTTPGet.Path, User: d.Fairlead.User,
+		Command: s.Command(), Dir: c.WorkingDir, ReadyPath: c.ReadinessProbe.HTTPGet.Path, User: s.Fairlead.User,
 		Concurrency: spec.ContainerConcurrency, RequestTimeout: seconds(spec.TimeoutSeconds),
-		Drain: time.Duration(d.Fairlead.Drain), ReadyTimeout: time.Duration(d.Fairlead.ReadyTimeout),
-		Group: d.Fairlead.RequestGroup, Handover: d.Fairlead.Handover, Idempotent: d.Fairlead.Idempotent,
+		Drain: time.Duration(s.Fairlead.Drain), ReadyTimeout: time.Duration(s.Fairlead.ReadyTimeout),
+		Group: s.Fairlead.RequestGroup, Handover: s.Fairlead.Handover, Idempotent: s.Fairlead.Idempotent,
 	}
 	if artifact != "" {
 		t.Command[0], t.Artifact = filepath.Base(t.Command[0]), artifact
 	}
 	for _, e := range c.Env {
 		if _, dup := t.Env[e.Name]; dup {
-			return t, errcode.New(errcode.Invalid, "", "duplicate environment variable %s in service %s", e.Name, d.Metadata.Name)
+			return t, errcode.New(errcode.Invalid, "", "duplicate environment variable %s in service %s", e.Name, s.Metadata.Name)
 		}
 		if t.Env == nil {
 			t.Env = map[string]string{}
@@ -283,16 +283,16 @@ func (d Service) template(artifact string) (service.Template, error) {
 // Request returns the request that applies the manifest; the caller sets its ExpectedGeneration.
 // artifact is the digest of the executable, or empty if the program is installed on the hosts.
 // Traffic and the instance count are unchanged unless the manifest sets them.
-func (d Service) Request(artifact string) (*fairleadv1.DeployRequest, error) {
-	t, err := d.template(artifact)
+func (s Service) Request(artifact string) (*fairleadv1.DeployRequest, error) {
+	t, err := s.template(artifact)
 	if err != nil {
 		return nil, err
 	}
 	req := &fairleadv1.DeployRequest{
-		Service: d.Metadata.Name, Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(d.Fairlead.Instances),
-		HostNames: d.Fairlead.HostNames, SetTraffic: len(d.Spec.Traffic) > 0,
+		Service: s.Metadata.Name, Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Fairlead.Instances),
+		HostNames: s.Fairlead.HostNames, SetTraffic: len(s.Spec.Traffic) > 0,
 	}
-	for _, t := range d.Spec.Traffic {
+	for _, t := range s.Spec.Traffic {
 		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{
 			Revision: t.RevisionName, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag,
 		})

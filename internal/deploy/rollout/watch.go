@@ -80,16 +80,16 @@ type versioned[T any] struct {
 }
 
 // run reads a snapshot and then watches the store. It starts over if the watch falls behind.
-func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
+func (wt *watcher) run(ctx context.Context, send func(Progress) error) error {
 	for {
-		from, err := f.loadSnapshot(ctx)
+		from, err := wt.loadSnapshot(ctx)
 		if err != nil {
 			return err
 		}
-		if finished, err := f.sendProgress(send); finished || err != nil {
+		if finished, err := wt.sendProgress(send); finished || err != nil {
 			return err
 		}
-		finished, err := f.watchCommits(ctx, from, send)
+		finished, err := wt.watchCommits(ctx, from, send)
 		if finished || !errors.Is(err, store.ErrTooOld) {
 			return err
 		}
@@ -98,8 +98,8 @@ func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 
 // watchCommits sends progress updates for the store commits that follow lastSequence. It returns true
 // once the watched change has finished.
-func (f *watcher) watchCommits(ctx context.Context, lastSequence uint64, send func(Progress) error) (bool, error) {
-	w, err := f.store.Watch(ctx, lastSequence)
+func (wt *watcher) watchCommits(ctx context.Context, lastSequence uint64, send func(Progress) error) (bool, error) {
+	w, err := wt.store.Watch(ctx, lastSequence)
 	if err != nil {
 		return false, err
 	}
@@ -109,10 +109,10 @@ func (f *watcher) watchCommits(ctx context.Context, lastSequence uint64, send fu
 		if err != nil {
 			return false, err
 		}
-		if !f.applyCommit(c) {
+		if !wt.applyCommit(c) {
 			continue
 		}
-		if finished, err := f.sendProgress(send); finished || err != nil {
+		if finished, err := wt.sendProgress(send); finished || err != nil {
 			return finished, err
 		}
 	}
@@ -120,51 +120,51 @@ func (f *watcher) watchCommits(ctx context.Context, lastSequence uint64, send fu
 
 // loadSnapshot loads the service's records as of a single commit, and returns its sequence number. Mixing
 // commits could make the watcher report completion before it has reported the last steps.
-func (f *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
+func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 	for {
-		sequence, err := f.loadRecords(ctx)
-		if err != nil || f.desired.version <= sequence && f.catalog.version <= sequence {
+		sequence, err := wt.loadRecords(ctx)
+		if err != nil || wt.desired.version <= sequence && wt.catalog.version <= sequence {
 			return sequence, err
 		}
 	}
 }
 
-// loadRecords loads the service's sagas, desired state and applied state into f. It returns the store
+// loadRecords loads the service's sagas, desired state and applied state into wt. It returns the store
 // sequence number at which the sagas were read; the other two records may be newer.
-func (f *watcher) loadRecords(ctx context.Context) (uint64, error) {
-	docs, seq, err := f.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: f.service + "."})
+func (wt *watcher) loadRecords(ctx context.Context) (uint64, error) {
+	docs, seq, err := wt.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: wt.service + "."})
 	if err != nil {
 		return 0, err
 	}
-	f.sagas = map[string]versioned[saga.Record]{}
+	wt.sagas = map[string]versioned[saga.Record]{}
 	for _, d := range docs {
-		f.applySaga(d)
+		wt.applySaga(d)
 	}
-	if f.desired.value, f.desired.version, f.desired.exists, err = records.Get[service.Desired](ctx, f.store, service.KindDesired, f.service); err != nil {
+	if wt.desired.value, wt.desired.version, wt.desired.exists, err = records.Get[service.Desired](ctx, wt.store, service.KindDesired, wt.service); err != nil {
 		return 0, err
 	}
-	f.catalog.value, f.catalog.version, f.catalog.exists, err = records.Get[service.Catalog](ctx, f.store, service.KindCatalog, f.service)
+	wt.catalog.value, wt.catalog.version, wt.catalog.exists, err = records.Get[service.Catalog](ctx, wt.store, service.KindCatalog, wt.service)
 	return seq, err
 }
 
 // applyCommit applies a store commit and reports whether it changed any watched record.
-func (f *watcher) applyCommit(c store.Commit) bool {
+func (wt *watcher) applyCommit(c store.Commit) bool {
 	changed := false
 	for _, ch := range c.Changes {
 		switch {
-		case ch.Kind == service.KindDesired && ch.Name == f.service:
-			changed = applyChange(&f.desired, ch, c.Sequence) || changed
-		case ch.Kind == service.KindCatalog && ch.Name == f.service:
-			changed = applyChange(&f.catalog, ch, c.Sequence) || changed
+		case ch.Kind == service.KindDesired && ch.Name == wt.service:
+			changed = applyChange(&wt.desired, ch, c.Sequence) || changed
+		case ch.Kind == service.KindCatalog && ch.Name == wt.service:
+			changed = applyChange(&wt.catalog, ch, c.Sequence) || changed
 		case ch.Kind == service.KindSaga && ch.Deleted:
 			// A saga's result is reported before its record is removed. The exception is a delete saga,
 			// which completes by being removed.
-			if f.sagas[ch.Name].value.Kind == service.WorkDelete {
-				delete(f.sagas, ch.Name)
+			if wt.sagas[ch.Name].value.Kind == service.WorkDelete {
+				delete(wt.sagas, ch.Name)
 				changed = true
 			}
 		case ch.Kind == service.KindSaga:
-			changed = f.applySaga(ch.Document) || changed
+			changed = wt.applySaga(ch.Document) || changed
 		}
 	}
 	return changed
@@ -189,25 +189,25 @@ func applyChange[T any](record *versioned[T], ch store.Change, sequence uint64) 
 }
 
 // applySaga updates the watcher from a stored saga record, if it concerns the watched change.
-func (f *watcher) applySaga(d store.Document) (changed bool) {
-	if saga.OwnerOf(d.Name) != f.service {
+func (wt *watcher) applySaga(d store.Document) (changed bool) {
+	if saga.OwnerOf(d.Name) != wt.service {
 		return false
 	}
 	var r saga.Record
 	if err := json.Unmarshal(d.Body, &r); err != nil {
 		return false
 	}
-	if r.State == saga.Failed && f.lastFailed.Generation < r.Generation && r.Generation <= f.generation {
-		f.lastFailed, changed = r, true
+	if r.State == saga.Failed && wt.lastFailed.Generation < r.Generation && r.Generation <= wt.generation {
+		wt.lastFailed, changed = r, true
 	}
-	known := f.sagas[d.Name]
-	if r.Owner != f.service || r.Kind == service.WorkCollect || known.version >= d.Version {
+	known := wt.sagas[d.Name]
+	if r.Owner != wt.service || r.Kind == service.WorkCollect || known.version >= d.Version {
 		return false
 	}
-	if relevant := r.Generation == f.generation || f.affectsSaga(r, known.exists); !relevant {
+	if relevant := r.Generation == wt.generation || wt.affectsSaga(r, known.exists); !relevant {
 		return changed
 	}
-	f.sagas[d.Name] = versioned[saga.Record]{value: r, version: d.Version, exists: true}
+	wt.sagas[d.Name] = versioned[saga.Record]{value: r, version: d.Version, exists: true}
 	return true
 }
 
@@ -218,49 +218,49 @@ const (
 	kindAbort  = "abort"
 )
 
-func (f *watcher) watchesPauseResumeOrAbort() bool {
-	return f.kind == kindPause || f.kind == kindResume || f.kind == kindAbort
+func (wt *watcher) watchesPauseResumeOrAbort() bool {
+	return wt.kind == kindPause || wt.kind == kindResume || wt.kind == kindAbort
 }
 
 // affectsSaga reports whether the watched change pauses, resumes or aborts saga r. It ignores a
 // finished saga unless alreadyTracked is true.
-func (f *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
-	if !f.watchesPauseResumeOrAbort() || r.Generation > f.generation || !alreadyTracked && !r.Open() {
+func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
+	if !wt.watchesPauseResumeOrAbort() || r.Generation > wt.generation || !alreadyTracked && !r.Open() {
 		return false
 	}
 	switch r.Kind {
 	case service.WorkDeploy, service.WorkTraffic:
 		return true
 	case service.WorkScale, service.WorkRestart:
-		return f.kind == kindAbort
+		return wt.kind == kindAbort
 	}
 	return false
 }
 
 // currentSaga returns the newest saga that applies the watched change, if any.
-func (f *watcher) currentSaga() (saga.Record, bool) {
+func (wt *watcher) currentSaga() (saga.Record, bool) {
 	var newest, matching versioned[saga.Record]
-	for _, h := range f.sagas {
+	for _, h := range wt.sagas {
 		if !newest.exists || h.value.Started.After(newest.value.Started) {
 			newest = h
 		}
-		if h.value.Kind == f.kind && (!matching.exists || h.value.Started.After(matching.value.Started)) {
+		if h.value.Kind == wt.kind && (!matching.exists || h.value.Started.After(matching.value.Started)) {
 			matching = h
 		}
 	}
 	// A service without traffic must finish its first deploy before any other kind of change.
-	if f.kind == "" || f.watchesPauseResumeOrAbort() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
+	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || !matching.exists && len(wt.catalog.value.Traffic) == 0 {
 		return newest.value, newest.exists
 	}
 	return matching.value, matching.exists
 }
 
 // sendProgress sends any new progress and reports whether the change has finished.
-func (f *watcher) sendProgress(send func(Progress) error) (bool, error) {
-	r, hasSaga := f.currentSaga()
-	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: f.result(r, hasSaga)}
+func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
+	r, hasSaga := wt.currentSaga()
+	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: wt.result(r, hasSaga)}
 	if hasSaga {
-		msg.Steps = f.changedSteps(r)
+		msg.Steps = wt.changedSteps(r)
 	}
 	if len(msg.Steps) == 0 && msg.Result == nil {
 		return false, nil
@@ -269,15 +269,15 @@ func (f *watcher) sendProgress(send func(Progress) error) (bool, error) {
 }
 
 // changedSteps returns the steps whose state or text changed since the last call, in order.
-func (f *watcher) changedSteps(r saga.Record) []saga.Step {
+func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
 	var out []saga.Step
 	for _, s := range r.Steps {
 		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
-		sent := f.sentSteps[key]
+		sent := wt.sentSteps[key]
 		if s.State == "" || sent.State == s.State && sent.Text == s.Text {
 			continue
 		}
-		f.sentSteps[key] = s
+		wt.sentSteps[key] = s
 		if s.State == "failed" && r.Kind == service.WorkDelete {
 			s.State, s.Text = "waiting", s.Text+"; retrying automatically"
 		}
@@ -285,8 +285,8 @@ func (f *watcher) changedSteps(r saga.Record) []saga.Step {
 	}
 	if r.PauseReason != "" && r.Open() {
 		paused := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
-		if key := r.ID + "/paused"; f.sentSteps[key].Text != paused.Text {
-			f.sentSteps[key] = paused
+		if key := r.ID + "/paused"; wt.sentSteps[key].Text != paused.Text {
+			wt.sentSteps[key] = paused
 			out = append(out, paused)
 		}
 	}

@@ -155,7 +155,8 @@ func (e *Engine) markStepRunning(s *Step) {
 	}
 }
 
-// resume prepares a stored record to continue. A waiting saga starts a new attempt.
+// resume prepares a saga loaded from the store to run again. If it was waiting to retry, it starts a
+// new attempt. If the effect of a completed step has been lost, the saga goes back to that step.
 func (e *Engine) resume(ctx context.Context, d Definition, r *Run) error {
 	newAttempt := r.Record.State == Waiting
 	if newAttempt {

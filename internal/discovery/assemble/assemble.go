@@ -192,20 +192,20 @@ type zoneInstances struct {
 
 // splitByZone divides the instances at the given indexes by zone. Small zones are combined, because
 // the healthy fraction of one or two instances is not meaningful.
-func splitByZone(group string, instances []Instance, indexes []int32) (sets []zoneInstances) {
+func splitByZone(requestGroup string, instances []Instance, indexes []int32) (sets []zoneInstances) {
 	for _, i := range indexes {
 		inst := &instances[i]
 		at := slices.IndexFunc(sets, func(set zoneInstances) bool { return set.zone == inst.Zone })
 		if at < 0 {
 			at = len(sets)
-			sets = append(sets, zoneInstances{guardKey: guardKey{group, inst.Zone}})
+			sets = append(sets, zoneInstances{guardKey: guardKey{requestGroup, inst.Zone}})
 		}
 		sets[at].indexes = append(sets[at].indexes, i)
 		if inst.countsForGuard() {
 			sets[at].numCounted++
 		}
 	}
-	combined := zoneInstances{guardKey: guardKey{group: group}}
+	combined := zoneInstances{guardKey: guardKey{group: requestGroup}}
 	sets = slices.DeleteFunc(sets, func(set zoneInstances) bool {
 		small := set.numCounted < minZoneSize
 		if small {

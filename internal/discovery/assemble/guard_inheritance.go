@@ -13,12 +13,12 @@ func (a *Assembler) previousGuardState(set *zoneInstances, instances []Instance)
 }
 
 // lookupGuard returns the saved fraction guard state that covers a zone, and its key in a.guards.
-func (a *Assembler) lookupGuard(group, zone string) (state guardState, key guardKey, found bool) {
-	key = guardKey{group, zone}
+func (a *Assembler) lookupGuard(requestGroup, zone string) (state guardState, key guardKey, found bool) {
+	key = guardKey{requestGroup, zone}
 	if state, found = a.guards[key]; found {
 		return state, key, true
 	}
-	key = guardKey{group: group}
+	key = guardKey{group: requestGroup}
 	state, found = a.guards[key]
 	return state, key, found && state.combinedZones[zone]
 }

@@ -30,9 +30,9 @@ type assessment struct {
 	corroborated    bool     // the failures are not all from one client identity
 }
 
-// assess computes the instance's failure rates and the freshness of its signals at tick now.
-func (s *State) assess(c *Params, now int64) assessment {
-	stale := func(last int64) bool { return last == 0 || now-last > int64(c.StaleAfter) }
+// assess computes the instance's failure rates and the freshness of its signals at nowTick.
+func (s *State) assess(c *Params, nowTick int64) assessment {
+	stale := func(last int64) bool { return last == 0 || nowTick-last > int64(c.StaleAfter) }
 	a := assessment{
 		probesStale: stale(s.Probes.Last), selfStale: stale(s.Self.At), outcomesStale: stale(s.Outcomes.Last),
 		probeFailureRate: ratio(s.Probes.Failed, s.Probes.Total),
@@ -42,7 +42,7 @@ func (s *State) assess(c *Params, now int64) assessment {
 	a.allStale = a.probesStale && a.selfStale && a.outcomesStale && (c.Profile.Probe || c.Profile.Self)
 	// An ejected instance gets no requests, so its results must expire for it to recover. For other
 	// instances the latest results remain valid.
-	at := now
+	at := nowTick
 	if s.Verdict != Ineligible {
 		at = s.Outcomes.At
 	}
@@ -121,9 +121,9 @@ func (s *State) trafficStoppedAfterFailure() bool {
 
 // failingWithoutProbes reports whether requests are failing while probe results are stale or
 // unreliable. It needs only a few requests, but one client identity alone is not enough.
-func (a *assessment) failingWithoutProbes(c *Params, s *State, now int64) bool {
+func (a *assessment) failingWithoutProbes(c *Params, s *State, nowTick int64) bool {
 	probesStopped := c.outcomesCanEject() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.LeaderSince) > int64(c.StaleAfter)
-	suspected := s.Probes.LastSuspect != 0 && now-s.Probes.LastSuspect <= int64(c.StaleAfter)
+	suspected := s.Probes.LastSuspect != 0 && nowTick-s.Probes.LastSuspect <= int64(c.StaleAfter)
 	failing := a.recentRequests >= minConfirmingRequests && a.errorRate >= c.ErrorRateThreshold && a.excessRate >= c.OutlierMargin && a.significant
 	return c.Profile.Probe && (probesStopped || suspected) && !a.outcomesStale && failing && a.corroborated && a.quorum &&
 		s.Outcomes.LastFailure == s.Outcomes.Last
@@ -177,10 +177,10 @@ func (a *assessment) lastProbesPassed(s *State) bool {
 }
 
 // nextEvaluationTick returns the next tick at which the verdict could change without new evidence.
-func (s *State) nextEvaluationTick(c *Params, now int64) int64 {
+func (s *State) nextEvaluationTick(c *Params, nowTick int64) int64 {
 	next := int64(math.MaxInt64)
 	at := func(t int64) {
-		if t > now && t < next {
+		if t > nowTick && t < next {
 			next = t
 		}
 	}

@@ -48,8 +48,8 @@ func (a *assessment) ejectionBlocker(c *Params) EjectionBlocker {
 const minNotableErrorRate = 50
 
 // EjectionBlocker returns the reason why the instance is not ejected although its requests fail.
-func (s *State) EjectionBlocker(c *Params, now int64) EjectionBlocker {
-	a := s.assess(c, now)
+func (s *State) EjectionBlocker(c *Params, nowTick int64) EjectionBlocker {
+	a := s.assess(c, nowTick)
 	if !s.Verdict.inRotation(s.Rule) || a.outcomesStale || a.errorRate < minNotableErrorRate {
 		return NotBlocked
 	}

@@ -9,8 +9,8 @@ type Freshness struct {
 }
 
 // Freshness returns how recent the instance's health signals are. It does not affect the verdict.
-func (s *State) Freshness(c *Params, now int64) Freshness {
-	a, p := s.assess(c, now), c.Profile
+func (s *State) Freshness(c *Params, nowTick int64) Freshness {
+	a, p := s.assess(c, nowTick), c.Profile
 	last := int64(0)
 	for _, x := range []struct {
 		declared bool
@@ -22,7 +22,7 @@ func (s *State) Freshness(c *Params, now int64) Freshness {
 	}
 	out := Freshness{Fresh: SignalSet{Probe: p.Probe && !a.probesStale, Self: p.Self && !a.selfStale, Outcomes: p.Outcomes && !a.outcomesStale}, Age: -1}
 	if last != 0 {
-		out.Age = max(now-last, 0)
+		out.Age = max(nowTick-last, 0)
 	}
 	return out
 }
@@ -33,21 +33,21 @@ func (s *State) ReceivedSignals() SignalSet {
 }
 
 // With returns the health signals that are in either set.
-func (p SignalSet) With(other SignalSet) SignalSet {
-	return SignalSet{Probe: p.Probe || other.Probe, Self: p.Self || other.Self, Outcomes: p.Outcomes || other.Outcomes}
+func (s SignalSet) With(other SignalSet) SignalSet {
+	return SignalSet{Probe: s.Probe || other.Probe, Self: s.Self || other.Self, Outcomes: s.Outcomes || other.Outcomes}
 }
 
-// Without returns the health signals in p that are not in excluded.
-func (p SignalSet) Without(excluded SignalSet) SignalSet {
-	return SignalSet{Probe: p.Probe && !excluded.Probe, Self: p.Self && !excluded.Self, Outcomes: p.Outcomes && !excluded.Outcomes}
+// Without returns the health signals in s that are not in excluded.
+func (s SignalSet) Without(excluded SignalSet) SignalSet {
+	return SignalSet{Probe: s.Probe && !excluded.Probe, Self: s.Self && !excluded.Self, Outcomes: s.Outcomes && !excluded.Outcomes}
 }
 
-// SignalNames lists the kinds of evidence that p enables: any of "probes", "self" and "outcomes".
-func (p SignalSet) SignalNames() (out []string) {
+// SignalNames lists the kinds of evidence that s enables: any of "probes", "self" and "outcomes".
+func (s SignalSet) SignalNames() (out []string) {
 	for _, x := range []struct {
 		has  bool
 		name string
-	}{{p.Probe, "probes"}, {p.Self, "self"}, {p.Outcomes, "outcomes"}} {
+	}{{s.Probe, "probes"}, {s.Self, "self"}, {s.Outcomes, "outcomes"}} {
 		if x.has {
 			out = append(out, x.name)
 		}

@@ -35,44 +35,44 @@ type Change struct {
 }
 
 // Advance records one tick of evidence, then returns the results of [State.Evaluate].
-func (s *State) Advance(c *Params, e Evidence, f ForcedEjection, now int64) (ch Change, changed bool, nextTick int64) {
-	s.observe(c, e, now)
-	return s.Evaluate(c, f, now)
+func (s *State) Advance(c *Params, e Evidence, f ForcedEjection, nowTick int64) (ch Change, changed bool, nextTick int64) {
+	s.observe(c, e, nowTick)
+	return s.Evaluate(c, f, nowTick)
 }
 
 // Evaluate updates the instance's verdict from the recorded evidence, and returns any change. It must
 // be called again at nextTick, even if no evidence arrives.
-func (s *State) Evaluate(c *Params, f ForcedEjection, now int64) (ch Change, changed bool, nextTick int64) {
-	s.EvaluatedAt = now
+func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change, changed bool, nextTick int64) {
+	s.EvaluatedAt = nowTick
 	ch = Change{From: s.Verdict, FromRule: s.Rule, FromWeight: s.Weight}
 	if s.Rule.isForcedEjection() && !f.applies() {
-		s.restoreSavedVerdict(now)
+		s.restoreSavedVerdict(nowTick)
 	}
-	a := s.assess(c, now)
-	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, now)
+	a := s.assess(c, nowTick)
+	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, nowTick)
 	s.NeedsHalfOpen = s.NeedsHalfOpen || ch.Rule == FailingRequests
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
-	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(now) {
-		s.startQuarantine(now)
+	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(nowTick) {
+		s.startQuarantine(nowTick)
 		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
 		isIn = false
 	}
 	if wasIn != isIn {
-		s.onRotationChange(isIn, now)
+		s.onRotationChange(isIn, nowTick)
 	}
 	moved := ch.To != ch.From || ch.Rule != ch.FromRule
 	if moved {
-		s.Since = now
+		s.Since = nowTick
 	}
 	changed = moved || ch.Weight != ch.FromWeight
 	s.Verdict, s.Rule, s.Weight = ch.To, ch.Rule, ch.Weight
-	if s.advanceSlowStart(c, &a, now) {
+	if s.advanceSlowStart(c, &a, nowTick) {
 		changed = true
 	}
 	if changed { // one change can lead to another at the next tick
-		return ch, true, now + 1
+		return ch, true, nowTick + 1
 	}
-	return ch, false, s.nextEvaluationTick(c, now)
+	return ch, false, s.nextEvaluationTick(c, nowTick)
 }
 
 // lastSampleAt returns the second of the latest probe, self-report or request result.
@@ -81,9 +81,9 @@ func (s *State) lastSampleAt() int64 {
 }
 
 // onRotationChange restarts recovery and slow start when the instance enters or leaves rotation.
-func (s *State) onRotationChange(inRotation bool, now int64) {
+func (s *State) onRotationChange(inRotation bool, nowTick int64) {
 	s.HealthySince = 0
-	s.Step, s.StepSince = 0, now
+	s.Step, s.StepSince = 0, nowTick
 	if inRotation {
 		s.Ready = true
 	} else {
@@ -92,19 +92,19 @@ func (s *State) onRotationChange(inRotation bool, now int64) {
 }
 
 // restoreSavedVerdict returns to the verdict from before an exit, lease expiry or manual ejection.
-func (s *State) restoreSavedVerdict(now int64) {
+func (s *State) restoreSavedVerdict(nowTick int64) {
 	s.Verdict, s.Rule, s.HealthySince = s.Saved.Verdict, s.Saved.Rule, 0
 	if s.Verdict.inRotation(s.Rule) {
 		s.Weight = 1000
 	}
-	s.dropOldOutcomes(now)
+	s.dropOldOutcomes(nowTick)
 }
 
 // dropOldOutcomes discards request results from before the ejection, which no longer reflect the
 // instance's health.
-func (s *State) dropOldOutcomes(now int64) {
-	if s.Outcomes.Last < now {
-		s.Outcomes.reset(now)
+func (s *State) dropOldOutcomes(nowTick int64) {
+	if s.Outcomes.Last < nowTick {
+		s.Outcomes.reset(nowTick)
 	}
 }
 
@@ -122,7 +122,7 @@ func (s *State) forceEject(rule Rule) (Verdict, Rule, Permille) {
 }
 
 // decide returns the instance's health verdict, the first rule that matched, and its routing weight.
-func (s *State) decide(c *Params, f ForcedEjection, a *assessment, now int64) (Verdict, Rule, Permille) {
+func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	switch {
 	case f.Exited:
 		return s.forceEject(Exited)
@@ -130,33 +130,33 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, now int64) (V
 		return s.forceEject(LeaseExpired)
 	case f.OperatorEjected:
 		return s.forceEject(OperatorEjected)
-	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && now-c.LeaderSince <= int64(c.StaleAfter):
+	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && nowTick-c.LeaderSince <= int64(c.StaleAfter):
 		return s.Verdict, s.Rule, s.Weight // keep the stored verdict until the new leader has evidence
 	}
-	rule, eject := s.ejectionRule(c, a, now)
+	rule, eject := s.ejectionRule(c, a, nowTick)
 	switch {
 	case eject && s.Rule == Starting:
 		return Unknown, Starting, 0 // never in rotation, so there is nothing to eject
-	case eject && !s.quarantined(now):
+	case eject && !s.quarantined(nowTick):
 		s.HealthySince = 0
 		return Ineligible, rule, 0
 	case eject:
 		s.HealthySince = 0
 		return Ineligible, Quarantined, 0
 	case s.Rule == Starting:
-		return s.decideStarting(c, a, now)
+		return s.decideStarting(c, a, nowTick)
 	case s.Verdict == Ineligible:
-		return s.decideRecovery(c, a, now)
+		return s.decideRecovery(c, a, nowTick)
 	}
-	return s.decideInRotation(c, a, now)
+	return s.decideInRotation(c, a, nowTick)
 }
 
 // ejectionRule returns the first rule by which probes, self-reports or requests eject the instance.
-func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
+func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, bool) {
 	switch {
 	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsJustifyEjection():
 		return ProbeConnectionRefused, true
-	case s.Outcomes.Refused != 0 && now-s.Outcomes.Refused <= int64(c.StaleAfter):
+	case s.Outcomes.Refused != 0 && nowTick-s.Outcomes.Refused <= int64(c.StaleAfter):
 		return ClientConnectionRefused, true
 	case !a.selfStale && s.Self.Draining:
 		return SelfReportedDraining, true
@@ -168,17 +168,17 @@ func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
 		return FailingRequests, true
 	case a.probesFailing(c, s) && !s.probesOverruled() && (c.probesCanEject() || a.outcomesConfirmFailure(c)):
 		return FailingProbes, true
-	case a.failingWithoutProbes(c, s, now):
+	case a.failingWithoutProbes(c, s, nowTick):
 		return FailingWithoutProbes, true
-	case a.allStale && c.FailWhenStale && now-s.RegisteredAt > int64(c.StaleAfter):
+	case a.allStale && c.FailWhenStale && nowTick-s.RegisteredAt > int64(c.StaleAfter):
 		return FailWhenStale, true
 	}
 	return 0, false
 }
 
 // decideStarting returns the verdict, rule and weight of an instance that has never been ready.
-func (s *State) decideStarting(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
-	waited := now-s.RegisteredAt > int64(c.StaleAfter)
+func (s *State) decideStarting(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
+	waited := nowTick-s.RegisteredAt > int64(c.StaleAfter)
 	switch {
 	case c.Profile.Probe && !a.probesStale && a.lastProbesPassed(s):
 	case c.Profile.Probe && a.probesStale && s.Probes.At == 0 && waited && !a.selfStale: // never probed: rely on the self-report
@@ -187,34 +187,34 @@ func (s *State) decideStarting(c *Params, a *assessment, now int64) (Verdict, Ru
 	default:
 		return Unknown, Starting, 0
 	}
-	return s.decideInRotation(c, a, now)
+	return s.decideInRotation(c, a, nowTick)
 }
 
 // decideRecovery returns the verdict, rule and weight of an ejected instance that has stopped
 // failing. It stays ejected until it has appeared healthy for the whole recovery period.
-func (s *State) decideRecovery(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
+func (s *State) decideRecovery(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	if !s.appearsHealthy(c, a) {
 		s.HealthySince = 0
-		return s.stayEjected(now)
+		return s.stayEjected(nowTick)
 	}
 	if s.HealthySince == 0 {
-		s.HealthySince = now
+		s.HealthySince = nowTick
 	}
-	if now-s.HealthySince < int64(c.RecoveryPeriod) || s.quarantined(now) {
-		return s.stayEjected(now)
+	if nowTick-s.HealthySince < int64(c.RecoveryPeriod) || s.quarantined(nowTick) {
+		return s.stayEjected(nowTick)
 	}
 	if c.Profile.Outcomes && (s.NeedsHalfOpen || s.ejectedByOutcomes()) {
-		s.HalfOpenSince, s.HalfOpenOK = now, 0
-		s.Outcomes.reset(now)
+		s.HalfOpenSince, s.HalfOpenOK = nowTick, 0
+		s.Outcomes.reset(nowTick)
 		return Degraded, HalfOpen, 1000
 	}
-	s.dropOldOutcomes(now)
-	return s.decideInRotation(c, a, now)
+	s.dropOldOutcomes(nowTick)
+	return s.decideInRotation(c, a, nowTick)
 }
 
 // stayEjected returns the verdict, rule and zero weight of an instance that has not recovered yet.
-func (s *State) stayEjected(now int64) (Verdict, Rule, Permille) {
-	if s.quarantined(now) {
+func (s *State) stayEjected(nowTick int64) (Verdict, Rule, Permille) {
+	if s.quarantined(nowTick) {
 		return Ineligible, Quarantined, 0
 	}
 	return Ineligible, s.Rule, 0
@@ -242,12 +242,12 @@ func (s *State) appearsHealthy(c *Params, a *assessment) bool {
 }
 
 // decideInRotation returns the verdict, rule and weight of an instance that is not ejected.
-func (s *State) decideInRotation(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
+func (s *State) decideInRotation(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	if s.HalfOpenSince != 0 {
-		if !s.halfOpenPassed(c, now) {
+		if !s.halfOpenPassed(c, nowTick) {
 			return Degraded, HalfOpen, 1000
 		}
-		s.HalfOpenSince, s.NeedsHalfOpen, s.StepSince = 0, false, now
+		s.HalfOpenSince, s.NeedsHalfOpen, s.StepSince = 0, false, nowTick
 	}
 	dependencyWeight := Permille(1000)
 	if !a.selfStale {

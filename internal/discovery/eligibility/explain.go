@@ -27,12 +27,12 @@ type EvidenceSummary struct {
 	Reporters, FailingReporters       int
 }
 
-func (s *State) summarizeEvidence(a *assessment, now int64) EvidenceSummary {
+func (s *State) summarizeEvidence(a *assessment, nowTick int64) EvidenceSummary {
 	age := func(at int64) int64 {
 		if at == 0 {
 			return -1
 		}
-		return now - at
+		return nowTick - at
 	}
 	out := EvidenceSummary{
 		ProbeAge: age(s.Probes.Last), SelfAge: age(s.Self.At), OutcomeAge: age(s.Outcomes.Last),
@@ -45,10 +45,10 @@ func (s *State) summarizeEvidence(a *assessment, now int64) EvidenceSummary {
 	return out
 }
 
-// Explain returns the explanation of the current verdict at tick now.
-func (s *State) Explain(c *Params, now int64) Explanation {
-	a := s.assess(c, now)
-	reason, blocker := s.describeRule(c, &a, now), s.EjectionBlocker(c, now)
+// Explain returns the explanation of the current verdict at nowTick.
+func (s *State) Explain(c *Params, nowTick int64) Explanation {
+	a := s.assess(c, nowTick)
+	reason, blocker := s.describeRule(c, &a, nowTick), s.EjectionBlocker(c, nowTick)
 	switch {
 	case blocker != NotBlocked && s.Rule == Serving:
 		reason = blocker.describe(c, &a)
@@ -66,34 +66,34 @@ func (s *State) Explain(c *Params, now int64) Explanation {
 	out := Explanation{
 		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
 		Reason:  reason,
-		Signals: []string{s.describeProbes(c, &a, now), s.describeSelfReport(c, &a, now), s.describeOutcomes(c, &a, now)},
-		Summary: s.summarizeEvidence(&a, now),
+		Signals: []string{s.describeProbes(c, &a, nowTick), s.describeSelfReport(c, &a, nowTick), s.describeOutcomes(c, &a, nowTick)},
+		Summary: s.summarizeEvidence(&a, nowTick),
 	}
-	out.Next = s.describeNextChange(c, &out, now)
+	out.Next = s.describeNextChange(c, &out, nowTick)
 	return out
 }
 
 // describeRule returns the reason for the current verdict as text, with the relevant numbers.
-func (s *State) describeRule(c *Params, a *assessment, now int64) string {
+func (s *State) describeRule(c *Params, a *assessment, nowTick int64) string {
 	switch s.Rule {
 	case FailingRequests, ElevatedErrors:
 		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), formatPercent(a.errorRate), formatPercent(a.peerErrorRate))
 	case FailingProbes, ProbesOverruled, FailingProbesOnly:
 		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), formatPercent(a.probeFailureRate), formatPercent(c.ProbeFailureThreshold))
 	case Quarantined:
-		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-now, 0))
+		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-nowTick, 0))
 	case DependencyDegraded:
 		if i := int(s.Self.WorstIndex); i < len(c.Dependencies) {
 			return fmt.Sprintf("weight reduced because the instance reports dependency %s as %s degraded", c.Dependencies[i].Name, formatPercent(s.Self.Worst))
 		}
 	case ProbeConnectionRefused, ProbersDisagree:
-		return s.Rule.Description() + ": " + s.describeLastProbes(c, now)
+		return s.Rule.Description() + ": " + s.describeLastProbes(c, nowTick)
 	}
 	return s.Rule.Description()
 }
 
 // describeLastProbes lists each prober's latest result.
-func (s *State) describeLastProbes(c *Params, now int64) (line string) {
+func (s *State) describeLastProbes(c *Params, nowTick int64) (line string) {
 	for _, x := range s.Probes.Slots {
 		if x.At == 0 {
 			continue
@@ -105,28 +105,28 @@ func (s *State) describeLastProbes(c *Params, now int64) (line string) {
 		if x.Result == Good {
 			result = "passed"
 		}
-		line += fmt.Sprintf("last probe from %s %s %d s ago", c.proberName(x.Prober), result, now-x.At)
+		line += fmt.Sprintf("last probe from %s %s %d s ago", c.proberName(x.Prober), result, nowTick-x.At)
 	}
 	return line
 }
 
-func (s *State) describeProbes(c *Params, a *assessment, now int64) string {
+func (s *State) describeProbes(c *Params, a *assessment, nowTick int64) string {
 	switch {
 	case !c.Profile.Probe:
 		return "probes: disabled in the health contract"
 	case s.Probes.Last == 0 && s.Probes.LastSuspect == 0:
 		return "probes: none yet"
-	case s.Probes.LastSuspect == now || s.Probes.LastSuspect > s.Probes.Last:
+	case s.Probes.LastSuspect == nowTick || s.Probes.LastSuspect > s.Probes.Last:
 		return "probes: failing, but so are most of this prober's targets; waiting for confirmation by another prober or by requests"
 	case a.probesStale:
-		return fmt.Sprintf("probes: no results for %d s", now-s.Probes.Last)
+		return fmt.Sprintf("probes: no results for %d s", nowTick-s.Probes.Last)
 	}
-	return fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, now))
+	return fmt.Sprintf("probes: %s failed; %s", formatPercent(a.probeFailureRate), s.describeLastProbes(c, nowTick))
 }
 
-func (c *Params) proberName(prober uint32) string {
-	if c.ProberName != nil {
-		if name := c.ProberName(prober); name != "" {
+func (p *Params) proberName(prober uint32) string {
+	if p.ProberName != nil {
+		if name := p.ProberName(prober); name != "" {
 			return name
 		}
 	}
@@ -134,22 +134,22 @@ func (c *Params) proberName(prober uint32) string {
 }
 
 // HasEnoughTraffic reports whether the instance serves enough requests to judge it without probes.
-func (s *State) HasEnoughTraffic(c *Params, now int64) bool {
+func (s *State) HasEnoughTraffic(c *Params, nowTick int64) bool {
 	if !c.Profile.Outcomes {
 		return false
 	}
-	a := s.assess(c, now)
+	a := s.assess(c, nowTick)
 	return a.enoughTraffic
 }
 
-func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
+func (s *State) describeSelfReport(c *Params, a *assessment, nowTick int64) string {
 	switch {
 	case !c.Profile.Self:
 		return "self-report: disabled in the health contract"
 	case s.Self.At == 0:
 		return "self-report: none yet"
 	case a.selfStale:
-		return fmt.Sprintf("self-report: none for %d s", now-s.Self.At)
+		return fmt.Sprintf("self-report: none for %d s", nowTick-s.Self.At)
 	case s.Self.Draining:
 		return "self-report: draining"
 	case !s.Self.Ready:
@@ -160,21 +160,21 @@ func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 	return "self-report: ready"
 }
 
-func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
+func (s *State) describeOutcomes(c *Params, a *assessment, nowTick int64) string {
 	switch {
 	case !c.Profile.Outcomes:
 		return "requests: disabled in the health contract"
 	case s.Outcomes.Last == 0:
-		return "requests: none reported yet" + s.Outcomes.describeCallerFault(now)
+		return "requests: none reported yet" + s.Outcomes.describeCallerFault(nowTick)
 	case a.outcomesStale:
-		return fmt.Sprintf("requests: no results for %d s", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
+		return fmt.Sprintf("requests: no results for %d s", nowTick-s.Outcomes.Last) + s.Outcomes.describeCallerFault(nowTick)
 	}
-	requests := s.summarizeEvidence(a, now).Requests
+	requests := s.summarizeEvidence(a, nowTick).Requests
 	line := fmt.Sprintf("requests: %s of about %d requests failed", formatPercent(a.errorRate), requests)
 	switch requests {
 	case 0:
 		return fmt.Sprintf("requests: none recently; %s of earlier requests failed", formatPercent(a.errorRate)) +
-			s.Outcomes.describeCallerFault(now)
+			s.Outcomes.describeCallerFault(nowTick)
 	case 1:
 		line = fmt.Sprintf("requests: 1 recent request, error rate %s", formatPercent(a.errorRate))
 	}
@@ -193,29 +193,29 @@ func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	if !a.enoughTraffic && !a.usesFailureRun {
 		line += fmt.Sprintf("; too few requests to assess health (%d needed)", c.MinRequestVolume)
 	}
-	return line + s.Outcomes.describeCallerFault(now)
+	return line + s.Outcomes.describeCallerFault(nowTick)
 }
 
 // describeCallerFault returns a note on recent failures that were blamed on the callers, or "".
-func (o *OutcomeState) describeCallerFault(now int64) string {
+func (o *OutcomeState) describeCallerFault(nowTick int64) string {
 	x := o.CallerFault
-	if x == nil || now-x.At > windowSeconds {
+	if x == nil || nowTick-x.At > windowSeconds {
 		return ""
 	}
 	return fmt.Sprintf("; ignoring callers in %s, which fail on all instances while other callers succeed (%d of their last %d requests to this instance failed)", x.Name(), x.Failed, x.Results)
 }
 
 // Name returns the display name of the callers, such as "zone a".
-func (x CallerFault) Name() string {
-	if x.Revision {
-		return "revision " + x.Caller
+func (f CallerFault) Name() string {
+	if f.Revision {
+		return "revision " + f.Caller
 	}
-	return "zone " + x.Caller
+	return "zone " + f.Caller
 }
 
 // describeNextChange returns what would change the verdict or weight, as text for an operator. During
 // slow start, it also copies the progress to out.SlowStart.
-func (s *State) describeNextChange(c *Params, out *Explanation, now int64) string {
+func (s *State) describeNextChange(c *Params, out *Explanation, nowTick int64) string {
 	switch {
 	case s.Rule == Exited:
 		return "does not return to rotation: a restarted process registers as a new instance"
@@ -229,7 +229,7 @@ func (s *State) describeNextChange(c *Params, out *Explanation, now int64) strin
 	case s.Verdict == Ineligible && s.HealthySince == 0:
 		return fmt.Sprintf("returns to rotation after %d s without failures", c.RecoveryPeriod)
 	case s.Verdict == Ineligible:
-		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-now)
+		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-nowTick)
 	case s.Rule == HalfOpen:
 		return fmt.Sprintf("recovers after %d successful requests (%d so far) without failing more than its peers, "+
 			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.halfOpenIdleTimeout())

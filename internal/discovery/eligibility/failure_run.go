@@ -28,15 +28,15 @@ const (
 	corroborationZScore = 4
 )
 
-// extend returns a copy of e, which may be nil, with new request counts added. outcomes also carries
+// extend returns a copy of r, which may be nil, with new request counts added. outcomes also carries
 // the other instances' counts. The result is nil unless this instance fails more than they do.
-func (e *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, now int64) *FailureRun {
-	if e == nil && outcomes.Failed == 0 {
+func (r *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, nowTick int64) *FailureRun {
+	if r == nil && outcomes.Failed == 0 {
 		return nil
 	}
-	next := FailureRun{Start: now}
-	if e != nil {
-		next = *e
+	next := FailureRun{Start: nowTick}
+	if r != nil {
+		next = *r
 	}
 	if next.Results > maxFailureRunResults {
 		next.halve()
@@ -52,18 +52,18 @@ func (e *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, now int64) *F
 }
 
 // halve halves all counts, so that older results weigh less.
-func (e *FailureRun) halve() {
-	e.Sample, e.PeerResults, e.PeerFailed = e.Halved(), e.PeerResults/2, e.PeerFailed/2
-	e.Sources = slices.Clone(e.Sources)
-	for i := range e.Sources {
-		e.Sources[i].Sample = e.Sources[i].Halved()
+func (r *FailureRun) halve() {
+	r.Sample, r.PeerResults, r.PeerFailed = r.Halved(), r.PeerResults/2, r.PeerFailed/2
+	r.Sources = slices.Clone(r.Sources)
+	for i := range r.Sources {
+		r.Sources[i].Sample = r.Sources[i].Halved()
 	}
-	e.Sources = slices.DeleteFunc(e.Sources, func(s outcome.ClientFailures) bool { return s.Failed == 0 })
+	r.Sources = slices.DeleteFunc(r.Sources, func(s outcome.ClientFailures) bool { return s.Failed == 0 })
 }
 
 // baseline returns the failure rate expected if other instances had served the requests in sample.
-func (e *FailureRun) baseline(sample outcome.Sample) Permille {
-	rate := ratio(decayedCount(e.PeerFailed), decayedCount(e.PeerResults)) // known at any traffic level
+func (r *FailureRun) baseline(sample outcome.Sample) Permille {
+	rate := ratio(decayedCount(r.PeerFailed), decayedCount(r.PeerResults)) // known at any traffic level
 	// The peers' rate for the same clients and seconds accounts for faulty clients and shared outages.
 	if 2*sample.Compared >= sample.Results {
 		rate = max(rate, ratio(decayedCount(sample.ExpectedMilliFailures), decayedCount(sample.Compared*1000)))
@@ -72,8 +72,8 @@ func (e *FailureRun) baseline(sample outcome.Sample) Permille {
 }
 
 // exceedsBaseline reports whether sample fails significantly more than requests to other instances.
-func (e *FailureRun) exceedsBaseline(sample outcome.Sample, minZScore uint64) bool {
-	rate, baseline := uint64(failureRate(sample)), uint64(e.baseline(sample))
+func (r *FailureRun) exceedsBaseline(sample outcome.Sample, minZScore uint64) bool {
+	rate, baseline := uint64(failureRate(sample)), uint64(r.baseline(sample))
 	if rate <= baseline {
 		return false
 	}
@@ -81,19 +81,19 @@ func (e *FailureRun) exceedsBaseline(sample outcome.Sample, minZScore uint64) bo
 	// rate, a few failures would be significant against a large fleet.
 	gap, mid := rate-baseline, (rate+baseline+1)/2
 	variance := max(mid*(1000-mid), baseline*(1000-baseline))
-	peerShare := uint64(ratio(decayedCount(e.PeerResults), decayedCount(e.PeerResults+e.Results)))
+	peerShare := uint64(ratio(decayedCount(r.PeerResults), decayedCount(r.PeerResults+r.Results)))
 	return gap*gap*sample.Results*peerShare > minZScore*minZScore*variance*1000
 }
 
 // corroborated reports whether the instance still appears faulty when the client identity with the
 // most failures is ignored. This keeps one bad client from causing an ejection. Gateways are trusted.
-func (e *FailureRun) corroborated(c *Params, minZScore uint64) bool {
-	i := slices.IndexFunc(e.Sources, func(s outcome.ClientFailures) bool { return !s.IsGateway() })
+func (r *FailureRun) corroborated(c *Params, minZScore uint64) bool {
+	i := slices.IndexFunc(r.Sources, func(s outcome.ClientFailures) bool { return !s.IsGateway() })
 	if i < 0 {
 		return true
 	}
-	rest := e.Minus(e.Sources[i].Sample)
-	return failureRate(rest) >= c.RecoveryThreshold && e.exceedsBaseline(rest, minZScore)
+	rest := r.Minus(r.Sources[i].Sample)
+	return failureRate(rest) >= c.RecoveryThreshold && r.exceedsBaseline(rest, minZScore)
 }
 
 func failureRate(s outcome.Sample) Permille {

@@ -15,8 +15,8 @@ const (
 
 // halfOpenPassed reports whether an ejected instance has passed its recovery test: it served enough
 // requests without failing more than its peers, or the service has no traffic to test it with.
-func (s *State) halfOpenPassed(c *Params, now int64) bool {
-	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil || now >= s.halfOpenIdleDeadline(c)
+func (s *State) halfOpenPassed(c *Params, nowTick int64) bool {
+	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil || nowTick >= s.halfOpenIdleDeadline(c)
 }
 
 // halfOpenIdleDeadline returns the tick at which a recovering instance is assumed to be healthy if

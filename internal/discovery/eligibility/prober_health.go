@@ -25,40 +25,40 @@ func NewProberHealth(interval int) *ProberHealth {
 
 // Observe records a probe result. Record all results of a tick before calling Suspect, so that
 // simultaneous failures are considered together.
-func (w *ProberHealth) Observe(instance uint32, r ProbeResult, now int64) {
-	if w.failed > 0 && w.latest[instance].failed {
-		w.failed--
+func (h *ProberHealth) Observe(instanceID uint32, r ProbeResult, nowTick int64) {
+	if h.failed > 0 && h.latest[instanceID].failed {
+		h.failed--
 	}
-	g := targetResult{now, r != Good}
-	w.latest[instance] = g
+	g := targetResult{nowTick, r != Good}
+	h.latest[instanceID] = g
 	if g.failed {
-		w.failed++
+		h.failed++
 	}
 }
 
 // Suspect reports whether the prober itself appears faulty: it has at least five targets, and most of
 // them failed within the last probe interval.
-func (w *ProberHealth) Suspect(now int64) bool {
-	if 2*w.failed <= minSuspectTargets && now-w.prunedAt < w.interval {
+func (h *ProberHealth) Suspect(nowTick int64) bool {
+	if 2*h.failed <= minSuspectTargets && nowTick-h.prunedAt < h.interval {
 		return false // too few failures, whichever results have expired
 	}
-	failed, total := w.Counts(now)
+	failed, total := h.Counts(nowTick)
 	return total >= minSuspectTargets && 2*failed > total
 }
 
 // Counts returns the numbers of failed and total targets in the probe interval that ends at nowTick.
-func (w *ProberHealth) Counts(nowTick int64) (failed, total int) {
-	if nowTick == w.prunedAt {
-		return w.failed, len(w.latest)
+func (h *ProberHealth) Counts(nowTick int64) (failed, total int) {
+	if nowTick == h.prunedAt {
+		return h.failed, len(h.latest)
 	}
-	w.prunedAt = nowTick
-	for i, g := range w.latest {
-		if nowTick-g.at > w.interval {
+	h.prunedAt = nowTick
+	for i, g := range h.latest {
+		if nowTick-g.at > h.interval {
 			if g.failed {
-				w.failed--
+				h.failed--
 			}
-			delete(w.latest, i)
+			delete(h.latest, i)
 		}
 	}
-	return w.failed, len(w.latest)
+	return h.failed, len(h.latest)
 }

@@ -17,35 +17,35 @@ type Quarantine struct {
 }
 
 // recordFlap records a move in or out of rotation and reports whether to quarantine the instance.
-func (s *State) recordFlap(now int64) bool {
+func (s *State) recordFlap(nowTick int64) bool {
 	copy(s.Flaps[:], s.Flaps[1:])
-	s.Flaps[flapLimit-1] = now
-	return s.Flaps[0] != 0 && now-s.Flaps[0] < FlapWindow
+	s.Flaps[flapLimit-1] = nowTick
+	return s.Flaps[0] != 0 && nowTick-s.Flaps[0] < FlapWindow
 }
 
 // RecentFlaps returns how often health signals moved the instance in or out of rotation within the
 // last [FlapWindow] seconds, up to five.
-func (s *State) RecentFlaps(now int64) (n int) {
+func (s *State) RecentFlaps(nowTick int64) (n int) {
 	for _, t := range s.Flaps {
-		if t != 0 && now-t < FlapWindow {
+		if t != 0 && nowTick-t < FlapWindow {
 			n++
 		}
 	}
 	return n
 }
 
-func (s *State) quarantined(now int64) bool { return now < s.Quarantine.Until }
+func (s *State) quarantined(nowTick int64) bool { return nowTick < s.Quarantine.Until }
 
 // startQuarantine starts a quarantine, doubling the duration if the previous one was recent, and resets
 // the flap count.
-func (s *State) startQuarantine(now int64) {
+func (s *State) startQuarantine(nowTick int64) {
 	q := &s.Quarantine
 	switch {
-	case q.Until == 0 || now-q.Until >= quarantineReset:
+	case q.Until == 0 || nowTick-q.Until >= quarantineReset:
 		q.Level = 0
 	case quarantineMin<<q.Level < quarantineMax:
 		q.Level++
 	}
-	q.Until = now + min(quarantineMin<<q.Level, quarantineMax)
+	q.Until = nowTick + min(quarantineMin<<q.Level, quarantineMax)
 	s.Flaps = [flapLimit]int64{}
 }

@@ -10,7 +10,7 @@ const slowStartDoneStep = math.MaxUint8
 
 // advanceSlowStart raises the instance's weight to the next slow start step when that is due, and reports
 // whether it did. Slow start needs only time, so it also finishes without traffic.
-func (s *State) advanceSlowStart(c *Params, a *assessment, now int64) bool {
+func (s *State) advanceSlowStart(c *Params, a *assessment, nowTick int64) bool {
 	switch {
 	case s.Verdict == Ineligible || s.Rule == Starting || s.SlowStartDone(c):
 		return false
@@ -19,13 +19,13 @@ func (s *State) advanceSlowStart(c *Params, a *assessment, now int64) bool {
 		return true
 	case s.HalfOpenSince != 0: // a half-open test is the first step
 		return false
-	case now-s.StepSince < c.stepSeconds():
+	case nowTick-s.StepSince < c.stepSeconds():
 		return false
 	case a.shouldLowerWeight(c, s): // pause while requests are failing
-		s.StepSince = now
+		s.StepSince = nowTick
 		return false
 	}
-	s.Step, s.StepSince = s.Step+1, now
+	s.Step, s.StepSince = s.Step+1, nowTick
 	if s.SlowStartDone(c) {
 		s.Step = slowStartDoneStep
 	}
@@ -39,4 +39,4 @@ func (s *State) SlowStartWeight(c *Params) Permille { return c.steps[min(int(s.S
 func (s *State) SlowStartDone(c *Params) bool { return int(s.Step) >= len(c.steps)-1 }
 
 // stepSeconds returns how long an instance stays at each weight during slow start.
-func (c *Params) stepSeconds() int64 { return int64(c.Ramp) / int64(len(c.steps)-1) }
+func (p *Params) stepSeconds() int64 { return int64(p.Ramp) / int64(len(p.steps)-1) }

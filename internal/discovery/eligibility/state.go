@@ -95,50 +95,50 @@ type OutcomeState struct {
 // LastCallerFault records when failed requests were last blamed on the callers, not the instance.
 type LastCallerFault struct {
 	CallerFault
-	At int64
+	At int64 // tick number
 }
 
 const windowSeconds = 10 // length of each window in which an instance's requests are counted
 
 // observe records one tick of evidence without changing the verdict. It ignores signals that the
 // health contract does not enable.
-func (s *State) observe(c *Params, e Evidence, now int64) {
+func (s *State) observe(c *Params, e Evidence, nowTick int64) {
 	for _, p := range e.Probes {
 		if c.Profile.Probe {
-			s.Probes.observe(c, p, now)
+			s.Probes.observe(c, p, nowTick)
 		}
 	}
 	if e.Self != nil && c.Profile.Self {
-		s.Self.observe(c, *e.Self, now)
+		s.Self.observe(c, *e.Self, nowTick)
 	}
 	for _, o := range e.Outcomes {
 		if c.Profile.Outcomes {
-			s.Outcomes.observe(c, o, now)
+			s.Outcomes.observe(c, o, nowTick)
 			if s.HalfOpenSince != 0 {
 				s.HalfOpenOK += min(o.OK, halfOpenSuccesses-s.HalfOpenOK)
 			}
 		}
 	}
 	if e.CallerFault != nil && c.Profile.Outcomes {
-		s.Outcomes.CallerFault = &LastCallerFault{*e.CallerFault, now}
+		s.Outcomes.CallerFault = &LastCallerFault{*e.CallerFault, nowTick}
 	}
 }
 
-// observe adds a probe result that arrived at tick now.
-func (p *ProbeState) observe(c *Params, x Probe, now int64) {
+// observe adds a probe result that arrived at nowTick.
+func (p *ProbeState) observe(c *Params, x Probe, nowTick int64) {
 	slot := p.entryFor(x.Prober)
-	slot.At, slot.Result = now, x.Result
+	slot.At, slot.Result = nowTick, x.Result
 	if x.Result == Refused {
 		slot.Refusals++
 	} else {
 		slot.Refusals = 0
 	}
 	if x.Result != Good && x.Suspect {
-		p.LastSuspect = now
+		p.LastSuspect = nowTick
 		return
 	}
-	p.Total, p.Failed = c.decay.apply(p.Total, now-p.At), c.decay.apply(p.Failed, now-p.At)
-	p.At, p.Last = now, now
+	p.Total, p.Failed = c.decay.apply(p.Total, nowTick-p.At), c.decay.apply(p.Failed, nowTick-p.At)
+	p.At, p.Last = nowTick, nowTick
 	n := decayedCount(min(max(x.Count, 1), windowSeconds)) * oneSample
 	p.Total += n
 	if x.Result != Good {
@@ -146,8 +146,8 @@ func (p *ProbeState) observe(c *Params, x Probe, now int64) {
 	}
 	if x.Result != Refused {
 		p.Refused = 0
-	} else if p.Refused == 0 && p.portClosed(c, now) {
-		p.Refused = now
+	} else if p.Refused == 0 && p.portClosed(c, nowTick) {
+		p.Refused = nowTick
 	}
 }
 
@@ -168,10 +168,10 @@ func (p *ProbeState) entryFor(prober uint32) *LatestProbe {
 
 // portClosed reports whether the instance's port appears closed: it refused the last connection from both
 // probers, or two in a row from its only prober.
-func (p *ProbeState) portClosed(c *Params, now int64) bool {
+func (p *ProbeState) portClosed(c *Params, nowTick int64) bool {
 	active, refused, twice := 0, 0, false
 	for _, s := range p.Slots {
-		if s.At == 0 || now-s.At > 3*int64(c.ProbeInterval) {
+		if s.At == 0 || nowTick-s.At > 3*int64(c.ProbeInterval) {
 			continue
 		}
 		active++
@@ -183,8 +183,8 @@ func (p *ProbeState) portClosed(c *Params, now int64) bool {
 	return refused == 2 || active == 1 && twice
 }
 
-func (s *SelfReportState) observe(c *Params, x SelfReport, now int64) {
-	*s = SelfReportState{Ready: x.Ready, Draining: x.Draining, At: now}
+func (s *SelfReportState) observe(c *Params, x SelfReport, nowTick int64) {
+	*s = SelfReportState{Ready: x.Ready, Draining: x.Draining, At: nowTick}
 	for i, d := range c.Dependencies {
 		if i >= len(x.Dependencies) {
 			break
@@ -201,20 +201,20 @@ func (s *SelfReportState) observe(c *Params, x SelfReport, now int64) {
 	}
 }
 
-// observe adds request results that arrived at tick now.
-func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
+// observe adds request results that arrived at nowTick.
+func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, nowTick int64) {
 	x = clampCounts(x)
-	o.rotateWindows(now)
-	if now-o.Last > maxFailureRunGap {
+	o.rotateWindows(nowTick)
+	if nowTick-o.Last > maxFailureRunGap {
 		o.Episode = nil
 	}
-	o.Episode = o.Episode.extend(c, &x, now)
-	elapsed := now - o.At
+	o.Episode = o.Episode.extend(c, &x, nowTick)
+	elapsed := nowTick - o.At
 	for _, d := range []*decayedCount{&o.Results, &o.Failed, &o.Compared, &o.Expected} {
 		*d = c.decay.apply(*d, elapsed)
 	}
-	if o.At = now; x.OK+x.Failed > 0 { // an empty report does not refresh the signal
-		o.Last = now
+	if o.At = nowTick; x.OK+x.Failed > 0 { // an empty report does not refresh the signal
+		o.Last = nowTick
 	}
 	span := int(min(max(x.Span, 1), windowSeconds))
 	o.Results += c.decay.applyToBatch(decayedCount(x.OK+x.Failed)*oneSample, span)
@@ -227,34 +227,34 @@ func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
 	o.Failing[0] |= x.Failing
 	o.Refusing[0] |= x.Refused
 	if x.Failed > 0 {
-		o.LastFailure = now
+		o.LastFailure = nowTick
 	}
 	if x.Refused != 0 {
-		if now-o.LastRefusal > 2*windowSeconds {
+		if nowTick-o.LastRefusal > 2*windowSeconds {
 			o.RefusalSources = nil
 		}
-		o.LastRefusal, o.RefusalSources = now, o.RefusalSources.Merge(x.TopFailingClients)
+		o.LastRefusal, o.RefusalSources = nowTick, o.RefusalSources.Merge(x.TopFailingClients)
 	}
 	switch {
 	case ratio(o.Failed, o.Results) >= c.DegradedThreshold:
 		o.LastHealthy = 0
 	case o.Count[0]+o.Count[1] >= c.MinRequestVolume:
-		o.LastHealthy = now
+		o.LastHealthy = nowTick
 	}
 	switch {
 	case x.OK > 0:
 		o.Refused = 0
-		if now > o.LastRefusal+1 { // successes from before a refusal can arrive up to a second after it
+		if nowTick > o.LastRefusal+1 { // successes from before a refusal can arrive up to a second after it
 			o.Refusing = [2]outcome.ClientSet{}
 		}
 	case o.Refused == 0 && isQuorum(o.Refusing[0]|o.Refusing[1], x.Reporters):
-		o.Refused = now
+		o.Refused = nowTick
 	}
 }
 
-// rotateWindows shifts the ten-second counters so that index 0 covers tick now.
-func (o *OutcomeState) rotateWindows(now int64) {
-	switch now/windowSeconds - o.At/windowSeconds {
+// rotateWindows shifts the ten-second counters so that index 0 covers nowTick.
+func (o *OutcomeState) rotateWindows(nowTick int64) {
+	switch nowTick/windowSeconds - o.At/windowSeconds {
 	case 0:
 		return
 	case 1:
@@ -265,10 +265,10 @@ func (o *OutcomeState) rotateWindows(now int64) {
 	o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0], o.Refusing[0] = 0, 0, 0, 0, 0
 }
 
-// recentTotals sums the two latest ten-second windows as of tick now. failingClients are the clients
+// recentTotals sums the two latest ten-second windows as of nowTick. failingClients are the clients
 // that see more failures on this instance than on others.
-func (o *OutcomeState) recentTotals(now int64) (requests, unanswered uint32, clients, failingClients outcome.ClientSet) {
-	switch now/windowSeconds - o.At/windowSeconds {
+func (o *OutcomeState) recentTotals(nowTick int64) (requests, unanswered uint32, clients, failingClients outcome.ClientSet) {
+	switch nowTick/windowSeconds - o.At/windowSeconds {
 	case 0:
 		return o.Count[0] + o.Count[1], o.Unanswered[0] + o.Unanswered[1], o.Reporters[0] | o.Reporters[1], o.Failing[0] | o.Failing[1]
 	case 1:
@@ -283,7 +283,7 @@ func isQuorum(affected, allClients outcome.ClientSet) bool {
 	return n >= 2 && 4*n >= allClients.Count()
 }
 
-func (o *OutcomeState) reset(now int64) { *o = OutcomeState{At: now} }
+func (o *OutcomeState) reset(nowTick int64) { *o = OutcomeState{At: nowTick} }
 
 // clampCounts limits implausible counts so that sums cannot overflow.
 func clampCounts(x outcome.Outcomes) outcome.Outcomes {
@@ -299,8 +299,8 @@ func clampCounts(x outcome.Outcomes) outcome.Outcomes {
 
 // RecentConnections reports whether probers or clients recently reached the instance, and whether
 // they were recently refused. Both can be true when their network paths differ.
-func (s *State) RecentConnections(now int64) (reached, refused bool) {
-	recent := func(tick int64) bool { return tick != 0 && now-tick <= 2*windowSeconds }
+func (s *State) RecentConnections(nowTick int64) (reached, refused bool) {
+	recent := func(tick int64) bool { return tick != 0 && nowTick-tick <= 2*windowSeconds }
 	p, o := &s.Probes, &s.Outcomes
 	reached = recent(o.Last) && o.Last > o.LastRefusal && ratio(o.Failed, o.Results) < 500
 	for _, slot := range p.Slots {

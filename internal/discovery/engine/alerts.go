@@ -98,52 +98,52 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 }
 
 // checkAlerts updates the alerts for missing instances and for clients that fail on every instance.
-func (t *leaderState) checkAlerts() {
-	unconfirmed, clients := t.inventory.PendingRemovals(), map[string][]string{}
-	for _, c := range t.ingest.FaultyCallers() {
+func (ls *leaderState) checkAlerts() {
+	unconfirmed, clients := ls.inventory.PendingRemovals(), map[string][]string{}
+	for _, c := range ls.ingest.FaultyCallers() {
 		group := eligibility.CallerFault{Revision: c.IsRevision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
-	for name := range t.services {
+	for name := range ls.services {
 		if h, ok := unconfirmed[name]; ok {
-			t.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
+			ls.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+
 					"until a second check confirms that they are gone. Run `fairlead source diff`.",
 				h.Missing, h.Total, h.Scopes))
 		} else {
-			t.alerts.resolve(name, ReasonRemovalUnconfirmed)
+			ls.alerts.resolve(name, ReasonRemovalUnconfirmed)
 		}
 		if groups, ok := clients[name]; ok {
-			t.alerts.raise(name, alert.New(ReasonClientsFailing,
+			ls.alerts.raise(name, alert.New(ReasonClientsFailing,
 				"Requests from {clients} are failing on all instances while other clients succeed. "+
 					"Check those clients and their network.", groups))
 		} else {
-			t.alerts.resolve(name, ReasonClientsFailing)
+			ls.alerts.resolve(name, ReasonClientsFailing)
 		}
 	}
 }
 
 // checkPropagation updates the alerts about clients that are slow to acknowledge endpoint removals.
-func (t *leaderState) checkPropagation() {
-	missed := t.engine.cfg.Acks.SlowPropagationByService()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name := range t.services {
+func (ls *leaderState) checkPropagation() {
+	missed := ls.engine.cfg.Acks.SlowPropagationByService()
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for name := range ls.services {
 		if cause := missed[name]; cause != "" {
-			t.alerts.raise(name, alert.New(ReasonSlowPropagation,
+			ls.alerts.raise(name, alert.New(ReasonSlowPropagation,
 				"Clients are slow to acknowledge removed instances: {cause}.", cause))
 		} else {
-			t.alerts.resolve(name, ReasonSlowPropagation)
+			ls.alerts.resolve(name, ReasonSlowPropagation)
 		}
 	}
 }
 
 // recordEvent adds an alert to a service's event log, unless the service is being deleted.
-func (t *leaderState) recordEvent(name string, a alert.Alert) {
-	if t.leader.IsActive(name) {
-		e := event.Event{Service: name, At: t.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
+func (ls *leaderState) recordEvent(name string, a alert.Alert) {
+	if ls.leader.IsActive(name) {
+		e := event.Event{Service: name, At: ls.engine.cfg.Now().UTC(), Kind: "alert"}.WithAlert(a)
 		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
-		t.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
+		ls.records.StageWrite(store.Write{Key: key, Unconditional: true, Body: mustMarshalJSON(e)})
 	}
 }
 
@@ -173,13 +173,13 @@ func (e *Engine) Alerts() (out []alert.Alert) {
 	return out
 }
 
-func (t *leaderState) proberAlerts() (out []alert.Alert) {
+func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 	const next = " Run `fairlead cluster probers`."
-	probers, unassigned := t.probes.Probers()
+	probers, unassigned := ls.probes.Probers()
 	var names []string
 	for _, p := range probers {
 		switch {
-		case t.probes.AllUnreachable():
+		case ls.probes.AllUnreachable():
 			names = append(names, p.Name)
 		case p.Unreachable:
 			out = append(out, alert.New(ReasonProberUnreachable,
@@ -193,12 +193,12 @@ func (t *leaderState) proberAlerts() (out []alert.Alert) {
 	}
 	if len(names) > 0 {
 		unknown := 0
-		for name := range t.services {
-			unknown += t.eval.VerdictCounts(name)[view.Unknown]
+		for name := range ls.services {
+			unknown += ls.eval.VerdictCounts(name)[view.Unknown]
 		}
 		a := alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
-			names, unknown, t.reg.Len())
+			names, unknown, ls.reg.Len())
 		if unknown == 0 {
 			a.Message = "No prober is reachable (" + a.Details["probers"] + "), so active health checks have stopped." + next
 		}
@@ -257,7 +257,7 @@ func (s *alertSet) forService(service string) (out []alert.Alert) {
 	return out
 }
 
-func (s *alertSet) forget(service string) {
+func (s *alertSet) dropServiceAlerts(service string) {
 	for _, reason := range serviceAlertReasons {
 		delete(s.active, alertKey{service, reason})
 	}

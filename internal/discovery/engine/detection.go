@@ -41,55 +41,55 @@ func newEjectionLatencyHistogram(metrics *prometheus.Registry) *prometheus.Histo
 }
 
 // recordFailure notes the time of an instance's failure, from which detection latency is measured.
-func (d *ejectionLatencyTracker) recordFailure(numericID uint32, at time.Time) {
-	if d.histogram == nil || numericID == 0 {
+func (t *ejectionLatencyTracker) recordFailure(numericID uint32, at time.Time) {
+	if t.histogram == nil || numericID == 0 {
 		return
 	}
-	b, ok := d.failing[numericID]
+	b, ok := t.failing[numericID]
 	if !ok || at.Sub(b.last) > failureRunGap {
 		b.first = at
 	}
 	if at.After(b.last) {
 		b.last = at
 	}
-	d.failing[numericID] = b
+	t.failing[numericID] = b
 }
 
 // recordEjection observes the time from an instance's first failure to its ejection. It ignores any
 // change that is not an ejection for poor health.
-func (d *ejectionLatencyTracker) recordEjection(service string, numericID uint32, c eligibility.Change, now time.Time) {
-	b, ok := d.failing[numericID]
-	if d.histogram == nil || !ok || c.To != eligibility.Ineligible || c.From == eligibility.Ineligible || !c.Rule.IsEvidenceBased() {
+func (t *ejectionLatencyTracker) recordEjection(service string, numericID uint32, c eligibility.Change, now time.Time) {
+	b, ok := t.failing[numericID]
+	if t.histogram == nil || !ok || c.To != eligibility.Ineligible || c.From == eligibility.Ineligible || !c.Rule.IsEvidenceBased() {
 		return
 	}
-	delete(d.failing, numericID)
+	delete(t.failing, numericID)
 	path := "soft"
 	if c.Rule.IsHardFailure() {
 		path = "hard"
 	}
-	d.histogram.WithLabelValues(service, path, "verdict").Observe(now.Sub(b.first).Seconds())
-	d.unpublished[service] = append(d.unpublished[service], unpublishedEjection{now, path})
+	t.histogram.WithLabelValues(service, path, "verdict").Observe(now.Sub(b.first).Seconds())
+	t.unpublished[service] = append(t.unpublished[service], unpublishedEjection{now, path})
 }
 
 // recordPublished measures how long a service's ejections took to publish, if its view changed.
-func (d *ejectionLatencyTracker) recordPublished(service string, changed bool, now time.Time) {
-	for _, x := range d.unpublished[service] {
+func (t *ejectionLatencyTracker) recordPublished(service string, changed bool, now time.Time) {
+	for _, x := range t.unpublished[service] {
 		if changed { // otherwise the fraction guard kept the instance in rotation
-			d.histogram.WithLabelValues(service, x.failureKind, "published").Observe(now.Sub(x.ejectedAt).Seconds())
+			t.histogram.WithLabelValues(service, x.failureKind, "published").Observe(now.Sub(x.ejectedAt).Seconds())
 		}
 	}
-	delete(d.unpublished, service)
+	delete(t.unpublished, service)
 }
 
 // forget drops a deleted service's metric series, to bound cardinality.
-func (d *ejectionLatencyTracker) forget(service string) {
-	if d.histogram != nil {
-		d.histogram.DeletePartialMatch(prometheus.Labels{"service": service})
+func (t *ejectionLatencyTracker) forget(service string) {
+	if t.histogram != nil {
+		t.histogram.DeletePartialMatch(prometheus.Labels{"service": service})
 	}
-	delete(d.unpublished, service)
+	delete(t.unpublished, service)
 }
 
 // dropOldFailures forgets instances that have not failed for failureRunGap.
-func (d *ejectionLatencyTracker) dropOldFailures(now time.Time) {
-	maps.DeleteFunc(d.failing, func(_ uint32, b failureSpan) bool { return now.Sub(b.last) > failureRunGap })
+func (t *ejectionLatencyTracker) dropOldFailures(now time.Time) {
+	maps.DeleteFunc(t.failing, func(_ uint32, b failureSpan) bool { return now.Sub(b.last) > failureRunGap })
 }

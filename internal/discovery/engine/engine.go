@@ -73,6 +73,7 @@ type Leader interface {
 type Publisher interface {
 	BeginTerm(view.Epoch)
 	Publish(*view.Service, viewdiff.ChangeKind)
+	// Forget drops a service's published view.
 	Forget(service string)
 	EndTerm()
 }
@@ -185,10 +186,10 @@ const (
 )
 
 // run ticks once a second and publishes urgent changes in between, until ctx is done.
-func (t *leaderState) run(ctx context.Context) {
+func (ls *leaderState) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	rerouted := t.leader.RoutesChanged()
+	rerouted := ls.leader.RoutesChanged()
 	var flushTimer <-chan time.Time // nil if no flush is scheduled
 	var lastFlush time.Time
 	for {
@@ -196,24 +197,24 @@ func (t *leaderState) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			t.tick(ctx)
+			ls.tick(ctx)
 		case <-rerouted:
-			rerouted = t.leader.RoutesChanged()
+			rerouted = ls.leader.RoutesChanged()
 			flushTimer = time.After(routePublishInterval - min(routePublishInterval, time.Since(lastFlush)))
-		case <-t.urgent:
+		case <-ls.urgent:
 			if flushTimer == nil {
 				flushTimer = time.After(urgentPublishInterval - min(urgentPublishInterval, time.Since(lastFlush)))
 			}
 		case <-flushTimer:
 			flushTimer = nil
-			t.flushUrgent(ctx)
+			ls.flushUrgent(ctx)
 			lastFlush = time.Now()
 		}
 	}
 }
 
 // requestFlush asks for urgent view changes to be published without waiting for the next tick.
-func (t *leaderState) requestFlush() { notify.Signal(t.urgent) }
+func (ls *leaderState) requestFlush() { notify.Signal(ls.urgent) }
 
 func (e *Engine) setLeaderState(t *leaderState) {
 	e.mu.Lock()

@@ -22,29 +22,29 @@ const (
 )
 
 // checkErrorRates raises and resolves HighErrorRate alerts.
-func (t *leaderState) checkErrorRates(tick evidence.Tick) {
+func (ls *leaderState) checkErrorRates(tick evidence.Tick) {
 	for _, row := range tick.Instances {
 		if len(row.Outcomes) == 0 {
 			continue
 		}
-		name, known := t.eval.ServiceOf(row.Instance)
+		name, known := ls.eval.ServiceOf(row.Instance)
 		if !known {
 			continue
 		}
-		f := &t.services.get(name).errors
+		f := &ls.services.get(name).errors
 		for _, o := range row.Outcomes {
 			f.results += float64(o.OK) + float64(o.Failed)
 			f.failed += float64(o.Failed)
 		}
 	}
-	for name, s := range t.services {
+	for name, s := range ls.services {
 		f := &s.errors
 		if f.advance() {
-			t.alerts.raise(name, alert.New(ReasonHighErrorRate,
+			ls.alerts.raise(name, alert.New(ReasonHighErrorRate,
 				"{percent}% of requests are failing, evenly across instances. Check the latest "+
 					"deployment and shared dependencies.", math.Round(100*f.failed/f.results)))
 		} else {
-			t.alerts.resolve(name, ReasonHighErrorRate)
+			ls.alerts.resolve(name, ReasonHighErrorRate)
 		}
 		if f.results < 1 && !f.alerting {
 			*f = errorRate{}
@@ -54,18 +54,18 @@ func (t *leaderState) checkErrorRates(tick evidence.Tick) {
 
 // advance ends one second of counting and reports whether the high error rate alert is active. It
 // stays active until fewer than a quarter of requests fail or traffic almost stops.
-func (f *errorRate) advance() bool {
-	mostFailed := f.results >= errorRateMinRequests && 2*f.failed >= f.results
-	f.failingTicks++
+func (r *errorRate) advance() bool {
+	mostFailed := r.results >= errorRateMinRequests && 2*r.failed >= r.results
+	r.failingTicks++
 	if !mostFailed {
-		f.failingTicks = 0
+		r.failingTicks = 0
 	}
 	switch {
-	case f.failingTicks >= errorRateAlertTicks:
-		f.alerting = true
-	case f.results < errorRateMinRequests/10 || 4*f.failed < f.results:
-		f.alerting = false
+	case r.failingTicks >= errorRateAlertTicks:
+		r.alerting = true
+	case r.results < errorRateMinRequests/10 || 4*r.failed < r.results:
+		r.alerting = false
 	}
-	f.results, f.failed = f.results*errorRateDecay, f.failed*errorRateDecay
-	return f.alerting
+	r.results, r.failed = r.results*errorRateDecay, r.failed*errorRateDecay
+	return r.alerting
 }

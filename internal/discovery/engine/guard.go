@@ -39,7 +39,7 @@ type EjectionDecision struct {
 // guardedZone records that the fraction guard is active for a request group in a zone. It is
 // persisted if ejections need an operator's approval, so that it survives a leader change.
 type guardedZone struct {
-	Group         string            `json:"group"`
+	Group         string            `json:"group"` // request group
 	Zone          string            `json:"zone,omitempty"`
 	Since         time.Time         `json:"since"`
 	KeptInstances []string          `json:"retained"` // IDs of the instances kept in rotation

@@ -328,8 +328,8 @@ func TestHandles_ReservedAhead(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.inspect(func(x *leaderState) {
-			if next := x.reg.NextNumericID(); h.Next < next+idBlockSize/2 {
-				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.Next)
+			if next := x.reg.NextNumericID(); h.FirstUnreserved < next+idBlockSize/2 {
+				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.FirstUnreserved)
 			}
 		})
 	})

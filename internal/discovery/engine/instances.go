@@ -11,42 +11,42 @@ import (
 
 // newInventory returns an inventory of the instances that the sources report. numericIDs holds the
 // numbers that earlier leaders assigned, by instance ID.
-func (t *leaderState) newInventory(sources []source.Source, numericIDs map[string]uint32) *inventory.Inventory {
+func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
-		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
-		Deployments: t.leader, Log: t.log, Contract: t.settings.effectiveContract, Wake: t.requestFlush,
-		Route:    func(name string) routetable.Route { return t.services.get(name).route },
-		Persist:  t.records.CreateInstance,
-		OnChange: t.updateInstance, OnRemove: t.removeInstance, OnUnready: t.latency.recordFailure,
+		Lock: &ls.mu, Sources: sources, Registry: ls.reg, Eval: ls.eval, Ingest: ls.ingest,
+		Deployments: ls.leader, Log: ls.log, Contract: ls.settings.effectiveContract, Wake: ls.requestFlush,
+		Route:    func(name string) routetable.Route { return ls.services.get(name).route },
+		Persist:  ls.records.CreateInstance,
+		OnChange: ls.updateInstance, OnRemove: ls.removeInstance, OnUnready: ls.latency.recordFailure,
 	}, numericIDs)
 }
 
 // updateInstance passes a new or changed instance on to health evaluation, probing and storage.
-func (t *leaderState) updateInstance(x registry.Instance) {
-	if t.services[x.Service] == nil {
-		t.applySettings(x.Service)
+func (ls *leaderState) updateInstance(x registry.Instance) {
+	if ls.services[x.Service] == nil {
+		ls.applySettings(x.Service)
 	}
-	t.eval.SetInstance(x, nil)
-	t.trackInstance(x)
-	t.records.StageInstance(x)
+	ls.eval.SetInstance(x, nil)
+	ls.trackInstance(x)
+	ls.records.StageInstance(x)
 }
 
-func (t *leaderState) removeInstance(x registry.Instance) {
-	t.records.StageDelete(x.ID)
-	t.eval.RemoveInstance(x.NumericID)
-	t.ingest.RemoveInstance(x.NumericID)
-	t.probes.Remove(x.ID)
+func (ls *leaderState) removeInstance(x registry.Instance) {
+	ls.records.StageDelete(x.ID)
+	ls.eval.RemoveInstance(x.NumericID)
+	ls.ingest.RemoveInstance(x.NumericID)
+	ls.probes.Remove(x.ID)
 }
 
 // evaluateExited ejects instances that exited since the last tick and returns the records to store.
-func (t *leaderState) evaluateExited() (out []history.Record) {
-	at := t.engine.cfg.Now().UTC()
-	for _, row := range t.inventory.NewlyExited() {
-		if x, evaluated := t.eval.ApplyExit(row); evaluated {
-			row, _ = t.reg.Put(row)
-			t.trackInstance(row)
-			t.records.StageInstance(row)
-			out = append(out, t.applyTransition(x, at)...)
+func (ls *leaderState) evaluateExited() (out []history.Record) {
+	at := ls.engine.cfg.Now().UTC()
+	for _, row := range ls.inventory.NewlyExited() {
+		if x, evaluated := ls.eval.ApplyExit(row); evaluated {
+			row, _ = ls.reg.Put(row)
+			ls.trackInstance(row)
+			ls.records.StageInstance(row)
+			out = append(out, ls.applyTransition(x, at)...)
 		}
 	}
 	return out
@@ -73,16 +73,16 @@ func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inve
 }
 
 // trackInstance schedules probes for an instance and starts to accept health reports about it.
-func (t *leaderState) trackInstance(x registry.Instance) {
-	t.probes.Track(x, t.settings.effectiveContract(x.Service))
-	t.acceptEvidenceFor(x)
+func (ls *leaderState) trackInstance(x registry.Instance) {
+	ls.probes.Track(x, ls.settings.effectiveContract(x.Service))
+	ls.acceptEvidenceFor(x)
 }
 
 // acceptEvidenceFor lets clients and the assigned probers report on the instance's health.
-func (t *leaderState) acceptEvidenceFor(x registry.Instance) {
-	c := t.settings.effectiveContract(x.Service)
+func (ls *leaderState) acceptEvidenceFor(x registry.Instance) {
+	c := ls.settings.effectiveContract(x.Service)
 	in := evidence.Instance{NumericID: x.NumericID, ID: x.ID, Service: x.Service, Profile: c.Profile}
-	target := t.probes.Target(x.ID)
+	target := ls.probes.Target(x.ID)
 	in.Probers, in.PreviousProbers = target.Probers, target.PreviousProbers
-	t.ingest.SetInstance(in)
+	ls.ingest.SetInstance(in)
 }

@@ -8,19 +8,19 @@ import (
 )
 
 // newScheduler returns a probe scheduler that resumes from the stored prober records.
-func (t *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
+func (ls *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
-		Lock: &t.mu, Eval: t.eval, Ingest: t.ingest, Log: t.log, Now: t.engine.cfg.Now,
-		Epoch: t.leader.Epoch, Commit: t.leader.Commit, ReadyPath: t.leader.ReadyPath,
+		Lock: &ls.mu, Eval: ls.eval, Ingest: ls.ingest, Log: ls.log, Now: ls.engine.cfg.Now,
+		Epoch: ls.leader.Epoch, Commit: ls.leader.Commit, ReadyPath: ls.leader.ReadyPath,
 		OnAvailability: func() {
-			for name := range t.services {
-				t.reconfigure(name)
+			for name := range ls.services {
+				ls.reconfigure(name)
 			}
 		},
-		OnFailure: t.latency.recordFailure, OnRefused: t.requestFlush,
+		OnFailure: ls.latency.recordFailure, OnRefused: ls.requestFlush,
 		OnAssigned: func(id string) {
-			if x, known := t.reg.Get(id); known {
-				t.acceptEvidenceFor(x)
+			if x, known := ls.reg.Get(id); known {
+				ls.acceptEvidenceFor(x)
 			}
 		},
 	}, stored)
@@ -45,13 +45,13 @@ func (e *Engine) Probers() (probers []scheduler.ProberState, unassigned int, lea
 var ErrNotLeader = errors.New("this replica is not the leader or is still starting")
 
 // appendProberInfo adds the names of an instance's probers to the lines that explain its health.
-func (t *leaderState) appendProberInfo(id, service string, lines []string) []string {
-	if !t.settings.baseContract(service).Profile.Probe || len(lines) == 0 {
+func (ls *leaderState) appendProberInfo(id, service string, lines []string) []string {
+	if !ls.settings.baseContract(service).Profile.Probe || len(lines) == 0 {
 		return lines
 	}
-	if !t.settings.effectiveContract(service).Profile.Probe {
+	if !ls.settings.effectiveContract(service).Profile.Probe {
 		lines[0] = "probes: no prober is running"
 		return lines
 	}
-	return append(lines, t.probes.Describe(id))
+	return append(lines, ls.probes.Describe(id))
 }

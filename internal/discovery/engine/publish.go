@@ -138,18 +138,18 @@ const confirmTimeout = 5 * time.Second
 
 // deferFirstView reports whether a new leader must wait before it first publishes a service's
 // endpoints. The store can be older than clients' caches, and list instances that stopped long ago.
-func (t *leaderState) deferFirstView(name string) bool {
-	if t.eval.View(name) != nil {
+func (ls *leaderState) deferFirstView(name string) bool {
+	if ls.eval.View(name) != nil {
 		return false
 	}
-	if !t.services.get(name).routed {
-		return t.leader.HasService(name) // the controller has no route yet, or withholds it
+	if !ls.services.get(name).routed {
+		return ls.leader.HasService(name) // the controller has no route yet, or withholds it
 	}
-	if time.Since(t.publisher.startedAt) >= confirmTimeout {
+	if time.Since(ls.publisher.startedAt) >= confirmTimeout {
 		return false
 	}
-	if t.leader.HasInstancesOnExcludedHosts(name) && len(t.reg.ByService(name)) == 0 {
+	if ls.leader.HasInstancesOnExcludedHosts(name) && len(ls.reg.ByService(name)) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return t.inventory.AwaitsReports(name)
+	return ls.inventory.AwaitsReports(name)
 }

@@ -52,23 +52,23 @@ type ReplayedEjection struct {
 // guard, by leaving too few healthy instances in a zone.
 type GuardActivation struct {
 	At                  time.Time
-	Group, Zone         string
-	InRotation, Counted int  // healthy and total instances
-	UnderBothContracts  bool // the current contract activated the guard too
+	Group, Zone         string // request group and zone
+	InRotation, Counted int    // healthy and total instances
+	UnderBothContracts  bool   // the current contract activated the guard too
 }
 
 // HasRegressions reports whether the proposed health contract ejects an instance, or leaves too few
 // healthy ones in a zone, where the current contract does not.
-func (t ReplayResult) HasRegressions() bool {
-	return slices.ContainsFunc(t.Ejections, func(r ReplayedEjection) bool { return !r.UnderBothContracts }) ||
-		slices.ContainsFunc(t.GuardActivations, func(r GuardActivation) bool { return !r.UnderBothContracts })
+func (rr ReplayResult) HasRegressions() bool {
+	return slices.ContainsFunc(rr.Ejections, func(r ReplayedEjection) bool { return !r.UnderBothContracts }) ||
+		slices.ContainsFunc(rr.GuardActivations, func(r GuardActivation) bool { return !r.UnderBothContracts })
 }
 
 // Inconclusive returns a reason if too much evidence is missing to rule out regressions, and
 // otherwise "". Any regressions found are still valid.
-func (t ReplayResult) Inconclusive() string {
-	if replayed := t.Seconds - t.MissingSeconds; 2*replayed < t.Seconds {
-		return fmt.Sprintf("in the %d s window, %d s of health data is missing, so regressions cannot be ruled out", t.Seconds, t.MissingSeconds)
+func (rr ReplayResult) Inconclusive() string {
+	if replayed := rr.Seconds - rr.MissingSeconds; 2*replayed < rr.Seconds {
+		return fmt.Sprintf("in the %d s window, %d s of health data is missing, so regressions cannot be ruled out", rr.Seconds, rr.MissingSeconds)
 	}
 	return ""
 }
@@ -121,13 +121,13 @@ func replayStartTick(input evaluate.History, periodSeconds int64) int64 {
 }
 
 // loadReplayInput loads a service's evidence and verdict changes for the last periodSeconds.
-func (t *leaderState) loadReplayInput(ctx context.Context, service string, periodSeconds int64) (evaluate.History, []history.Record, error) {
-	t.mu.Lock()
-	input := evaluate.History{Service: service, Contract: t.settings.effectiveContract(service), FractionGuard: t.settings.policy(service).Guard.Policy(), LastTick: t.eval.Now()}
-	registered := t.eval.Registrations(service)
-	t.mu.Unlock()
+func (ls *leaderState) loadReplayInput(ctx context.Context, service string, periodSeconds int64) (evaluate.History, []history.Record, error) {
+	ls.mu.Lock()
+	input := evaluate.History{Service: service, Contract: ls.settings.effectiveContract(service), FractionGuard: ls.settings.policy(service).Guard.Policy(), LastTick: ls.eval.Now()}
+	registered := ls.eval.Registrations(service)
+	ls.mu.Unlock()
 	input.FirstTick = max(input.LastTick-periodSeconds+1, 1)
-	retained, err := t.archiver.Evidence.LoadService(ctx, input.FirstTick-replayWarmupTicks, service)
+	retained, err := ls.archiver.Evidence.LoadService(ctx, input.FirstTick-replayWarmupTicks, service)
 	if err != nil && len(retained.Ticks) == 0 {
 		return input, nil, fmt.Errorf("cannot read the health data of service %s: %w", service, err)
 	}
@@ -136,11 +136,11 @@ func (t *leaderState) loadReplayInput(ctx context.Context, service string, perio
 	if len(input.Ticks) > 0 { // the window cannot start before the retained evidence
 		input.FirstTick = max(input.FirstTick, input.Ticks[0].Number)
 	}
-	records, err := t.loadTransitions(ctx, service, t.engine.cfg.Now().Add(-time.Duration(input.LastTick-input.FirstTick+replayWarmupTicks)*time.Second))
+	records, err := ls.loadTransitions(ctx, service, ls.engine.cfg.Now().Add(-time.Duration(input.LastTick-input.FirstTick+replayWarmupTicks)*time.Second))
 	if err != nil {
 		return input, nil, err
 	}
-	if input.PastContracts, err = t.earlierContracts(ctx, service, input); err != nil {
+	if input.PastContracts, err = ls.earlierContracts(ctx, service, input); err != nil {
 		return input, nil, err
 	}
 	input.Instances = instanceHistories(records, registered, input)
@@ -148,30 +148,30 @@ func (t *leaderState) loadReplayInput(ctx context.Context, service string, perio
 }
 
 // loadTransitions returns a service's verdict changes, oldest first, going back at least to cutoff.
-func (t *leaderState) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
-	all, err = records.List[history.Record](ctx, t.engine.cfg.Store, history.KindTransition, service+".")
+func (ls *leaderState) loadTransitions(ctx context.Context, service string, cutoff time.Time) (all []history.Record, err error) {
+	all, err = records.List[history.Record](ctx, ls.engine.cfg.Store, history.KindTransition, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the history of instance health changes: %w", err)
 	}
-	all, err = t.archiver.Archive.AppendTransitions(ctx, service, all, func(all []history.Record) bool {
+	all, err = ls.archiver.Archive.AppendTransitions(ctx, service, all, func(all []history.Record) bool {
 		return !slices.ContainsFunc(all, func(r history.Record) bool { return !r.At.After(cutoff) })
 	})
 	if err != nil {
-		t.log.Warn("replaying a health contract with incomplete archived history", "service", service, "error", err)
+		ls.log.Warn("replaying a health contract with incomplete archived history", "service", service, "error", err)
 	}
 	return all, nil
 }
 
 // earlierContracts returns the service's previous health contracts, oldest first. It goes back to
 // replayWarmupTicks before input.FirstTick.
-func (t *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
-	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, service+".")
+func (ls *leaderState) earlierContracts(ctx context.Context, service string, input evaluate.History) (out []evaluate.PastContract, err error) {
+	changes, err := records.List[history.PolicyChange](ctx, ls.engine.cfg.Store, history.KindPolicyChange, service+".")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
-	t.mu.Lock()
-	sealed := t.lastTickAt
-	t.mu.Unlock()
+	ls.mu.Lock()
+	sealed := ls.lastTickAt
+	ls.mu.Unlock()
 	for _, p := range changes {
 		if p.Service != service || p.Kind != "contract" || len(p.OldContract) == 0 {
 			continue
@@ -181,9 +181,9 @@ func (t *leaderState) earlierContracts(ctx context.Context, service string, inpu
 		if json.Unmarshal(p.OldContract, &c) != nil || until < input.FirstTick-replayWarmupTicks {
 			continue
 		}
-		t.mu.Lock()
-		c = t.settings.adjustContract(service, c)
-		t.mu.Unlock()
+		ls.mu.Lock()
+		c = ls.settings.adjustContract(service, c)
+		ls.mu.Unlock()
 		out = append(out, evaluate.PastContract{ReplacedAt: until, Contract: c})
 	}
 	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.ReplacedAt, b.ReplacedAt) })

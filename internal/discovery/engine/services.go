@@ -27,80 +27,80 @@ func (m serviceMap) get(name string) *serviceState {
 }
 
 // applySettings passes a service's contract and policy to the evaluator.
-func (t *leaderState) applySettings(name string) {
-	t.services[name] = t.services.get(name)
-	t.eval.SetService(name, t.settings.effectiveContract(name), t.settings.policy(name).Guard.Policy())
-	t.eval.SetAttributes(name, t.settings.policy(name).Attributes())
+func (ls *leaderState) applySettings(name string) {
+	ls.services[name] = ls.services.get(name)
+	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard.Policy())
+	ls.eval.SetAttributes(name, ls.settings.policy(name).Attributes())
 }
 
 // reconfigure applies changed settings to a service and its instances.
-func (t *leaderState) reconfigure(name string) {
-	t.applySettings(name)
-	for _, x := range t.reg.ByService(name) {
-		t.trackInstance(x)
-		t.inventory.Invalidate(x) // self-reports depend on the contract
+func (ls *leaderState) reconfigure(name string) {
+	ls.applySettings(name)
+	for _, x := range ls.reg.ByService(name) {
+		ls.trackInstance(x)
+		ls.inventory.Invalidate(x) // self-reports depend on the contract
 	}
 }
 
 // syncRoutes passes the leader's current epoch and latest routes on to the code that builds views.
-func (t *leaderState) syncRoutes() {
-	if e := t.leader.Epoch(); e != t.eval.Epoch {
-		t.engine.cfg.Publisher.BeginTerm(e)
-		for _, v := range t.eval.SetEpoch(e) {
-			t.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
+func (ls *leaderState) syncRoutes() {
+	if e := ls.leader.Epoch(); e != ls.eval.Epoch {
+		ls.engine.cfg.Publisher.BeginTerm(e)
+		for _, v := range ls.eval.SetEpoch(e) {
+			ls.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
 		}
 	}
-	all, at := t.leader.Routes()
-	if at == t.publisher.routesSequence {
+	all, at := ls.leader.Routes()
+	if at == ls.publisher.routesSequence {
 		return
 	}
-	t.publisher.routesSequence = at
+	ls.publisher.routesSequence = at
 	routed := map[string]bool{} // by service
 	for _, r := range all {
-		if routed[r.Service] = true; t.services[r.Service] == nil {
-			t.applySettings(r.Service)
+		if routed[r.Service] = true; ls.services[r.Service] == nil {
+			ls.applySettings(r.Service)
 		}
-		t.eval.SetAwaitingReplacements(r.Service, t.leader.HasInstancesOnExcludedHosts(r.Service))
-		s := t.services[r.Service]
+		ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
+		s := ls.services[r.Service]
 		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 			continue
 		}
 		s.route, s.routed, s.routePending = r, true, true
-		t.eval.SetRoute(r)
-		t.inventory.ApplyRoute(r)
+		ls.eval.SetRoute(r)
+		ls.inventory.ApplyRoute(r)
 	}
-	for name, s := range t.services {
+	for name, s := range ls.services {
 		if !routed[name] {
 			s.route, s.routed = routetable.Route{}, false
 		}
 	}
-	t.forgetServices()
+	ls.forgetServices()
 }
 
 // forgetServices drops services that have neither a route nor an instance. Instances can outlive the
 // route, and some services never have one.
-func (t *leaderState) forgetServices() {
-	for name, s := range t.services {
-		if !s.routed && len(t.reg.ByService(name)) == 0 {
-			t.eval.RemoveService(name)
-			t.engine.cfg.Publisher.Forget(name)
-			delete(t.services, name)
-			t.alerts.forget(name)
-			t.publisher.pending.Done(name)
-			t.latency.forget(name)
-			t.guards.setZones(name, nil)
+func (ls *leaderState) forgetServices() {
+	for name, s := range ls.services {
+		if !s.routed && len(ls.reg.ByService(name)) == 0 {
+			ls.eval.RemoveService(name)
+			ls.engine.cfg.Publisher.Forget(name)
+			delete(ls.services, name)
+			ls.alerts.dropServiceAlerts(name)
+			ls.publisher.pending.Done(name)
+			ls.latency.forget(name)
+			ls.guards.setZones(name, nil)
 		}
 	}
 }
 
 // routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
 // self-registered or static endpoints. Each route covers all of the service's instances.
-func (t *leaderState) routeExternalServices() {
-	for name, revisions := range t.inventory.ExternalServices() {
-		if s := t.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
+func (ls *leaderState) routeExternalServices() {
+	for name, revisions := range ls.inventory.ExternalServiceRevisions() {
+		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions
 			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}
-			t.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
+			ls.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
 		}
 	}
 }

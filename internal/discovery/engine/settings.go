@@ -22,28 +22,28 @@ type settings struct {
 }
 
 // reloadSettings reads the health contracts and policies if they have changed. It returns false if
-// the store fails. Only the tick loop may call it, because it reads t.settings without the lock.
-func (t *leaderState) reloadSettings(ctx context.Context) bool {
-	old, at := t.settings, t.leader.LastChange(KindContract, KindPolicy)
+// the store fails. Only the tick loop may call it, because it reads ls.settings without the lock.
+func (ls *leaderState) reloadSettings(ctx context.Context) bool {
+	old, at := ls.settings, ls.leader.LastChange(KindContract, KindPolicy)
 	if at == old.sequence && at != 0 {
 		return true
 	}
-	contracts, ok := loadSettingsOfKind(ctx, t.engine.cfg, KindContract, eligibility.DefaultContract, nil)
+	contracts, ok := loadSettingsOfKind(ctx, ls.engine.cfg, KindContract, eligibility.DefaultContract, nil)
 	if !ok {
 		return false
 	}
 	// An invalid policy must not fall back to the default, which allows every caller.
-	policies, ok := loadSettingsOfKind(ctx, t.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
+	policies, ok := loadSettingsOfKind(ctx, ls.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
 	if !ok {
 		return false
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.settings.contracts, t.settings.policies, t.settings.sequence = contracts, policies, at
-	for service := range t.services {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.settings.contracts, ls.settings.policies, ls.settings.sequence = contracts, policies, at
+	for service := range ls.services {
 		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
 			!reflect.DeepEqual(old.policies[service], policies[service]) {
-			t.reconfigure(service)
+			ls.reconfigure(service)
 		}
 	}
 	return true

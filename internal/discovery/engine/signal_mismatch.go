@@ -35,12 +35,12 @@ const noOutcomesText = "no requests were reported: the service is idle, or its c
 
 // signalMismatches returns the health signals that are enabled but not received, or vice versa.
 // Missing request outcomes only set noOutcomes, because the service may just be idle.
-func (t *leaderState) signalMismatches(service string) (out []SignalMismatch, noOutcomes bool) {
-	declared := t.settings.baseContract(service).Profile
-	for _, signal := range t.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
+func (ls *leaderState) signalMismatches(service string) (out []SignalMismatch, noOutcomes bool) {
+	declared := ls.settings.baseContract(service).Profile
+	for _, signal := range ls.ingest.DisabledSignals(service, unexpectedSignalWarningTicks).Without(declared).SignalNames() {
 		out = append(out, SignalMismatch{signal, undeclaredEvidenceText[signal]})
 	}
-	seen, longEnough := t.eval.ReceivedSignals(service)
+	seen, longEnough := ls.eval.ReceivedSignals(service)
 	if !longEnough {
 		return out, false
 	}
@@ -62,8 +62,8 @@ func (e *Engine) SignalMismatches(service string) (out []SignalMismatch) {
 }
 
 // signalWarnings describes how a service's enabled health signals differ from those received.
-func (t *leaderState) signalWarnings(service string) (lines []string) {
-	all, noOutcomes := t.signalMismatches(service)
+func (ls *leaderState) signalWarnings(service string) (lines []string) {
+	all, noOutcomes := ls.signalMismatches(service)
 	for _, m := range all {
 		lines = append(lines, m.Text)
 	}
@@ -74,14 +74,14 @@ func (t *leaderState) signalWarnings(service string) (lines []string) {
 }
 
 // describeSelfReports returns display lines for each instance's self-report, keyed by instance ID.
-func (t *leaderState) describeSelfReports(service string) map[string][]string {
+func (ls *leaderState) describeSelfReports(service string) map[string][]string {
 	out := map[string][]string{}
 	declared := map[string]eligibility.Dependency{} // by name
-	for _, d := range t.settings.effectiveContract(service).Dependencies {
+	for _, d := range ls.settings.effectiveContract(service).Dependencies {
 		declared[d.Name] = d
 	}
-	for _, x := range t.reg.ByService(service) {
-		r := t.inventory.Readiness(x.ID)
+	for _, x := range ls.reg.ByService(service) {
+		r := ls.inventory.Readiness(x.ID)
 		if d := r.Detail; d != "" && r.State == fleet.InstanceStarting {
 			out[x.ID] = append(out[x.ID], "not ready: "+d)
 		}

@@ -104,21 +104,21 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 }
 
 // newArchiver returns the archiver that moves old verdict changes and evidence to object storage.
-func (t *leaderState) newArchiver() *history.Archiver {
-	cfg := t.engine.cfg
+func (ls *leaderState) newArchiver() *history.Archiver {
+	cfg := ls.engine.cfg
 	return &history.Archiver{
-		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: t.records,
-		Evidence: evidence.NewArchive(cfg.Bucket, t.leader.Epoch().Incarnation),
-		Log:      t.log, Epoch: t.leader.Epoch, Now: cfg.Now, Orphans: t.orphanedSettingsDeletes,
+		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: ls.records,
+		Evidence: evidence.NewArchive(cfg.Bucket, ls.leader.Epoch().Incarnation),
+		Log:      ls.log, Epoch: ls.leader.Epoch, Now: cfg.Now, Orphans: ls.orphanedSettingsDeletes,
 		Tick: func() int64 {
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			return t.eval.Now()
+			ls.mu.Lock()
+			defer ls.mu.Unlock()
+			return ls.eval.Now()
 		},
 		Registered: func(id string) bool {
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			_, known := t.reg.Get(id)
+			ls.mu.Lock()
+			defer ls.mu.Unlock()
+			_, known := ls.reg.Get(id)
 			return known
 		},
 	}
@@ -126,14 +126,14 @@ func (t *leaderState) newArchiver() *history.Archiver {
 
 // orphanedSettingsDeletes returns the writes that delete the settings of services that no longer
 // exist, keyed by service. It checks the named services and every service that has settings.
-func (t *leaderState) orphanedSettingsDeletes(names []string) map[string][]store.Write {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	names = slices.AppendSeq(names, maps.Keys(t.settings.contracts))
-	names = slices.AppendSeq(names, maps.Keys(t.settings.policies))
+func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]store.Write {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	names = slices.AppendSeq(names, maps.Keys(ls.settings.contracts))
+	names = slices.AppendSeq(names, maps.Keys(ls.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
-		if !t.leader.HasService(name) && len(t.reg.ByService(name)) == 0 {
+		if !ls.leader.HasService(name) && len(ls.reg.ByService(name)) == 0 {
 			for _, kind := range []string{KindContract, KindPolicy} {
 				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}
@@ -158,77 +158,77 @@ type storedState struct {
 
 // load reads the instances, verdicts and probers that earlier leaders stored. It also reloads health
 // contracts and policies. ok is false if the store fails.
-func (t *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
+func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
 		var err error
-		if docs[kind], _, err = t.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
-			t.log.Warn("cannot load discovery state", "kind", kind, "error", err)
+		if docs[kind], _, err = ls.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
+			ls.log.Warn("cannot load discovery state", "kind", kind, "error", err)
 			return stored, false
 		}
 	}
 	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
-	stored.lastTransitions, stored.instances = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
-	return stored, t.reloadSettings(ctx)
+	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance])
+	return stored, ls.reloadSettings(ctx)
 }
 
 // rebuild restores the evaluator and the registry. It returns false if the store fails.
-func (t *leaderState) rebuild(ctx context.Context, stored storedState) bool {
-	err := t.reservedIDs.load(ctx, t.engine.cfg.Store, t.log)
-	top := max(t.reservedIDs.Next, 1)
+func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
+	err := ls.reservedIDs.load(ctx, ls.engine.cfg.Store, ls.log)
+	top := max(ls.reservedIDs.FirstUnreserved, 1)
 	if err == nil {
-		err = t.reservedIDs.reserve(ctx, t.leader, top)
+		err = ls.reservedIDs.reserve(ctx, ls.leader, top)
 	}
 	if err != nil {
-		t.log.Warn("cannot reserve internal IDs for new instances", "error", err)
+		ls.log.Warn("cannot reserve internal IDs for new instances", "error", err)
 		return false
 	}
-	sources := t.engine.cfg.Sources(t.leader)
-	rows, states, from, last := t.restoreInstances(stored, sources)
-	retained, last := t.loadEvidence(ctx, from, last)
+	sources := ls.engine.cfg.Sources(ls.leader)
+	rows, states, from, last := ls.restoreInstances(stored, sources)
+	retained, last := ls.loadEvidence(ctx, from, last)
 	for _, n := range retained.Instances {
 		stored.numericIDs[n.ID] = n.NumericID
 	}
 	for _, numericID := range stored.numericIDs {
 		top = max(top, numericID+1)
 	}
-	if t.reservedIDs.reserve(ctx, t.leader, top) != nil {
+	if ls.reservedIDs.reserve(ctx, ls.leader, top) != nil {
 		return false
 	}
-	t.reg = registry.New(top - 1)
-	e := t.leader.Epoch()
+	ls.reg = registry.New(top - 1)
+	e := ls.leader.Epoch()
 	from = max(from, last-maxRebuildTicks)
-	t.eval = evaluate.New(view.Version{Region: t.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
-	t.ingest = evidence.New(last, scheduler.ResultTTLTicks)
-	t.probes = t.newScheduler(stored.probers)
-	t.eval.ProberName = t.probes.ProberName
-	t.inventory = t.newInventory(sources, stored.numericIDs)
-	t.settings.outcomesOnly, t.settings.canProbe = t.inventory.OutcomesOnly, t.probes.HasProbers
-	t.guards = &fractionGuardTracker{
-		eval: t.eval, policy: t.settings.policy, records: t.records, now: t.engine.cfg.Now, log: t.log,
+	ls.eval = evaluate.New(view.Version{Region: ls.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
+	ls.ingest = evidence.New(last, scheduler.ResultTTLTicks)
+	ls.probes = ls.newScheduler(stored.probers)
+	ls.eval.ProberName = ls.probes.ProberName
+	ls.inventory = ls.newInventory(sources, stored.numericIDs)
+	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
+	ls.guards = &fractionGuardTracker{
+		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},
 	}
 	for _, row := range rows {
-		t.applySettings(row.Service)
-		row = t.inventory.Restore(row, last)
-		t.trackInstance(row)
-		t.records.StageInstance(row)
+		ls.applySettings(row.Service)
+		row = ls.inventory.Restore(row, last)
+		ls.trackInstance(row)
+		ls.records.StageInstance(row)
 	}
-	evaluate.Rebuild(t.eval, rows, states, retained.Ticks)
-	t.guards.restore(stored.guardedZones)
-	if at := t.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
-		t.eval.Advance(evidence.Tick{Number: last})
+	evaluate.Rebuild(ls.eval, rows, states, retained.Ticks)
+	ls.guards.restore(stored.guardedZones)
+	if at := ls.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
+		ls.eval.Advance(evidence.Tick{Number: last})
 	}
-	for name := range t.services { // apply anything that became due during lost ticks
-		t.applySettings(name)
+	for name := range ls.services { // apply anything that became due during lost ticks
+		ls.applySettings(name)
 	}
-	t.log.Info("loaded registered instances and their health history", "instances", len(rows))
+	ls.log.Info("loaded registered instances and their health history", "instances", len(rows))
 	return true
 }
 
 // restoreInstances returns the stored instances that still exist, and their health states by numeric
 // ID. oldestTick is the tick of the oldest such state. lastTick is that of the newest verdict change.
-func (t *leaderState) restoreInstances(stored storedState, sources []source.Source) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
+func (ls *leaderState) restoreInstances(stored storedState, sources []source.Source) (instances []registry.Instance, states map[uint32]*eligibility.State, oldestTick, lastTick int64) {
 	states = map[uint32]*eligibility.State{}
 	oldestTick = math.MaxInt64
 	for id, x := range stored.lastTransitions {
@@ -238,13 +238,13 @@ func (t *leaderState) restoreInstances(stored storedState, sources []source.Sour
 	traits := map[registry.Source]source.Traits{}
 	for _, s := range sources {
 		if traits[s.Name()] = s.Traits(); s.Traits().LeaseBased {
-			t.records.RestoreReservations(s.Name(), stored.instances, stored.owners)
+			ls.records.RestoreReservations(s.Name(), stored.instances, stored.owners)
 		}
 	}
 	for id, row := range stored.instances {
 		stored.numericIDs[id] = row.NumericID
-		if row.Gone || traits[row.Source].Deployed && (!t.leader.HasService(row.Service) || t.leader.IsHostExcluded(row.Scope)) {
-			t.records.StageDelete(id)
+		if row.Gone || traits[row.Source].Deployed && (!ls.leader.HasService(row.Service) || ls.leader.IsHostExcluded(row.Scope)) {
+			ls.records.StageDelete(id)
 			continue
 		}
 		instances = append(instances, row)
@@ -259,22 +259,22 @@ func (t *leaderState) restoreInstances(stored storedState, sources []source.Sour
 
 // loadEvidence returns the archived evidence that is newer than startTick. It also returns the tick
 // from which this leader continues counting, which is at least minTick.
-func (t *leaderState) loadEvidence(ctx context.Context, startTick, minTick int64) (evidence.LoadResult, int64) {
+func (ls *leaderState) loadEvidence(ctx context.Context, startTick, minTick int64) (evidence.LoadResult, int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)
 	defer cancelLast()
-	newest, err := t.archiver.Evidence.LastTick(lastCtx)
+	newest, err := ls.archiver.Evidence.LastTick(lastCtx)
 	lastTick := max(minTick, newest)
 	if lastTick == 0 || err != nil { // tick numbers never exceed Unix time
-		lastTick = max(lastTick, t.engine.cfg.Now().Unix())
+		lastTick = max(lastTick, ls.engine.cfg.Now().Unix())
 	}
 	var retained evidence.LoadResult
 	if err == nil {
-		retained, err = t.archiver.Evidence.Load(loadCtx, max(startTick, lastTick-maxRebuildTicks))
+		retained, err = ls.archiver.Evidence.Load(loadCtx, max(startTick, lastTick-maxRebuildTicks))
 	}
 	if err != nil {
-		t.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
+		ls.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
 	}
 	return retained, lastTick
 }
@@ -287,30 +287,30 @@ var idReservationKey = store.Key{Kind: KindIDReservation, Name: "instances"}
 // idReservation records which numeric instance IDs are reserved, so that no later leader reuses one.
 // Only the tick loop uses it.
 type idReservation struct {
-	Next uint32 `json:"next"` // the first ID that is not reserved
+	FirstUnreserved uint32 `json:"next"` // all lower IDs may be in use
 }
 
-func (h *idReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
-	*h = idReservation{}
+func (r *idReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
+	*r = idReservation{}
 	d, err := st.Get(ctx, idReservationKey)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
-	if err == nil && json.Unmarshal(d.Body, h) != nil {
+	if err == nil && json.Unmarshal(d.Body, r) != nil {
 		log.Warn("the stored instance counter is corrupt; continuing after the highest number on record")
 	}
 	return err
 }
 
 // reserve reserves another block of numeric instance IDs if the current one is running out.
-func (h *idReservation) reserve(ctx context.Context, term Term, firstUnusedID uint32) error {
-	if firstUnusedID+idBlockSize/2 < h.Next {
+func (r *idReservation) reserve(ctx context.Context, term Term, firstUnusedID uint32) error {
+	if firstUnusedID+idBlockSize/2 < r.FirstUnreserved {
 		return nil
 	}
 	want := idReservation{firstUnusedID + idBlockSize}
 	err := term.Commit(ctx, []store.Write{{Key: idReservationKey, Unconditional: true, Body: mustMarshalJSON(want)}})
 	if err == nil {
-		*h = want
+		*r = want
 	}
 	return err
 }

@@ -350,8 +350,8 @@ func (e *Evaluator) evaluate(numericID uint32, x *instance, ev eligibility.Evide
 }
 
 // forcedEjection returns the conditions, such as an exit, that eject the instance despite its health.
-func (x *instance) forcedEjection() eligibility.ForcedEjection {
-	return eligibility.ForcedEjection{Exited: x.record.Gone, LeaseExpired: x.record.Expired, OperatorEjected: x.overridden}
+func (inst *instance) forcedEjection() eligibility.ForcedEjection {
+	return eligibility.ForcedEjection{Exited: inst.record.Gone, LeaseExpired: inst.record.Expired, OperatorEjected: inst.overridden}
 }
 
 // TakeDirty returns the services whose views may have changed since the last call, sorted.

@@ -31,13 +31,13 @@ type PastContract struct {
 }
 
 // contractAt returns the health contract that was in effect at the given tick.
-func (p *History) contractAt(tick int64) eligibility.Contract {
-	for _, e := range p.PastContracts {
+func (h *History) contractAt(tick int64) eligibility.Contract {
+	for _, e := range h.PastContracts {
 		if tick < e.ReplacedAt {
 			return e.Contract
 		}
 	}
-	return p.Contract
+	return h.Contract
 }
 
 // InstanceHistory holds an instance's initial state in a [History], and its later changes.
@@ -100,49 +100,49 @@ type replayer struct {
 }
 
 // setUp indexes the history by tick and creates the evaluator.
-func (t *replayer) setUp() {
-	t.evidenceByTick, t.addedByTick, t.snapshotsByTick = map[int64]evidence.Tick{}, map[int64][]InstanceHistory{}, map[int64][]InstanceSnapshot{}
-	t.startTick = t.FirstTick
-	for _, x := range t.Ticks {
-		t.evidenceByTick[x.Number], t.startTick = x, min(t.startTick, x.Number)
+func (rp *replayer) setUp() {
+	rp.evidenceByTick, rp.addedByTick, rp.snapshotsByTick = map[int64]evidence.Tick{}, map[int64][]InstanceHistory{}, map[int64][]InstanceSnapshot{}
+	rp.startTick = rp.FirstTick
+	for _, x := range rp.Ticks {
+		rp.evidenceByTick[x.Number], rp.startTick = x, min(rp.startTick, x.Number)
 	}
-	for _, m := range t.Instances {
-		at := max(m.RegisteredAt, t.startTick)
+	for _, m := range rp.Instances {
+		at := max(m.RegisteredAt, rp.startTick)
 		if m.State != nil {
-			at = t.startTick
+			at = rp.startTick
 		}
-		t.addedByTick[at] = append(t.addedByTick[at], m)
+		rp.addedByTick[at] = append(rp.addedByTick[at], m)
 		for _, f := range m.Snapshots {
-			t.snapshotsByTick[f.Tick] = append(t.snapshotsByTick[f.Tick], f)
+			rp.snapshotsByTick[f.Tick] = append(rp.snapshotsByTick[f.Tick], f)
 		}
 	}
-	t.eval = New(view.Version{Epoch: 1}, view.Epoch{Number: 1}, t.startTick-1)
-	t.applyContract(t.startTick)
-	t.eval.SetRoute(t.routeByRevision())
+	rp.eval = New(view.Version{Epoch: 1}, view.Epoch{Number: 1}, rp.startTick-1)
+	rp.applyContract(rp.startTick)
+	rp.eval.SetRoute(rp.routeByRevision())
 }
 
 // applyContract gives the evaluator the health contract that applies at the given tick.
-func (t *replayer) applyContract(tick int64) {
-	original := t.contractAt(tick)
-	if t.proposed == nil || tick < t.FirstTick {
-		t.eval.SetService(t.Service, original, t.FractionGuard)
+func (rp *replayer) applyContract(tick int64) {
+	original := rp.contractAt(tick)
+	if rp.proposed == nil || tick < rp.FirstTick {
+		rp.eval.SetService(rp.Service, original, rp.FractionGuard)
 		return
 	}
-	t.dependencyIndex = t.dependencyIndex[:0] // evidence lists dependencies in the original contract's order
-	for _, d := range t.proposed.Dependencies {
-		t.dependencyIndex = append(t.dependencyIndex, slices.IndexFunc(original.Dependencies, func(x eligibility.Dependency) bool { return x.Name == d.Name }))
+	rp.dependencyIndex = rp.dependencyIndex[:0] // evidence lists dependencies in the original contract's order
+	for _, d := range rp.proposed.Dependencies {
+		rp.dependencyIndex = append(rp.dependencyIndex, slices.IndexFunc(original.Dependencies, func(x eligibility.Dependency) bool { return x.Name == d.Name }))
 	}
-	if tick == t.FirstTick {
-		t.eval.SetService(t.Service, *t.proposed, t.FractionGuard)
+	if tick == rp.FirstTick {
+		rp.eval.SetService(rp.Service, *rp.proposed, rp.FractionGuard)
 	}
 }
 
 // routeByRevision returns a route that gives each revision its own request group, so that the
 // fraction guard checks each revision separately.
-func (t *replayer) routeByRevision() routetable.Route {
-	r := routetable.Route{Service: t.Service}
+func (rp *replayer) routeByRevision() routetable.Route {
+	r := routetable.Route{Service: rp.Service}
 	seen := map[string]bool{} // retired revisions are harmless: exited and stopping instances do not count
-	for _, m := range t.Instances {
+	for _, m := range rp.Instances {
 		if name := m.Instance.Revision; !seen[name] {
 			seen[name] = true
 			r.Splits = append(r.Splits, routetable.Split{Revision: name, Group: name, Allowed: []string{name}})
@@ -152,35 +152,35 @@ func (t *replayer) routeByRevision() routetable.Route {
 	return r
 }
 
-// step replays one tick and adds its transitions and fraction guard activations to t.result.
-func (t *replayer) step(tickNumber int64) {
-	for _, m := range t.addedByTick[tickNumber] {
-		t.eval.SetInstance(m.Instance, m.State)
+// step replays one tick and adds its transitions and fraction guard activations to rp.result.
+func (rp *replayer) step(tickNumber int64) {
+	for _, m := range rp.addedByTick[tickNumber] {
+		rp.eval.SetInstance(m.Instance, m.State)
 	}
-	if tickNumber == t.FirstTick && t.proposed != nil || slices.ContainsFunc(t.PastContracts, func(e PastContract) bool { return e.ReplacedAt == tickNumber }) {
-		t.applyContract(tickNumber)
+	if tickNumber == rp.FirstTick && rp.proposed != nil || slices.ContainsFunc(rp.PastContracts, func(e PastContract) bool { return e.ReplacedAt == tickNumber }) {
+		rp.applyContract(tickNumber)
 	}
-	for _, f := range t.snapshotsByTick[tickNumber] {
-		t.eval.SetInstance(f.Instance, nil)
-		t.eval.SetOperatorEjected(f.Instance.NumericID, f.OperatorEjected)
+	for _, f := range rp.snapshotsByTick[tickNumber] {
+		rp.eval.SetInstance(f.Instance, nil)
+		rp.eval.SetOperatorEjected(f.Instance.NumericID, f.OperatorEjected)
 	}
-	tick := t.evidenceByTick[tickNumber]
+	tick := rp.evidenceByTick[tickNumber]
 	tick.Number = tickNumber
-	if tickNumber >= t.FirstTick && t.proposed != nil {
-		tick = t.reorderDependencies(tick)
+	if tickNumber >= rp.FirstTick && rp.proposed != nil {
+		tick = rp.reorderDependencies(tick)
 	}
-	changes := t.eval.Advance(tick)
-	activations := t.publishView(tickNumber)
-	if tickNumber >= t.FirstTick {
-		t.result.Transitions = append(t.result.Transitions, changes...)
-		t.result.GuardActivations = append(t.result.GuardActivations, activations...)
+	changes := rp.eval.Advance(tick)
+	activations := rp.publishView(tickNumber)
+	if tickNumber >= rp.FirstTick {
+		rp.result.Transitions = append(rp.result.Transitions, changes...)
+		rp.result.GuardActivations = append(rp.result.GuardActivations, activations...)
 	}
 }
 
 // publishView updates the view and returns the zones in which the fraction guard just became active.
-func (t *replayer) publishView(tick int64) (out []GuardActivation) {
-	for _, name := range t.eval.TakeDirty() {
-		for _, m := range t.eval.Publish(name, true).ActivatedGuards {
+func (rp *replayer) publishView(tick int64) (out []GuardActivation) {
+	for _, name := range rp.eval.TakeDirty() {
+		for _, m := range rp.eval.Publish(name, true).ActivatedGuards {
 			out = append(out, GuardActivation{tick, m})
 		}
 	}
@@ -189,15 +189,15 @@ func (t *replayer) publishView(tick int64) (out []GuardActivation) {
 
 // reorderDependencies returns a copy of the evidence, adapted for a dry run. Self-reports list
 // dependencies by position, so they must follow the order of the health contract being tried.
-func (t *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
+func (rp *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
 	rows := slices.Clone(tick.Instances)
 	for i, r := range rows {
 		if r.Self == nil || len(r.Self.Dependencies) == 0 {
 			continue
 		}
 		self := *r.Self
-		self.Dependencies = make([]eligibility.Permille, len(t.dependencyIndex))
-		for k, at := range t.dependencyIndex {
+		self.Dependencies = make([]eligibility.Permille, len(rp.dependencyIndex))
+		for k, at := range rp.dependencyIndex {
 			if at >= 0 && at < len(r.Self.Dependencies) {
 				self.Dependencies[k] = r.Self.Dependencies[at]
 			}

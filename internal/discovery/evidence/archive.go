@@ -261,11 +261,11 @@ func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service str
 
 // appendTicks adds one service's evidence from the ticks newer than cutoffTick. It finds the
 // service's numeric instance IDs in instances.
-func (o *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTick int64, service string) {
+func (lr *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTick int64, service string) {
 	inService := map[uint32]bool{}
 	for _, n := range instances {
 		if n.Service == service {
-			inService[n.NumericID], o.Instances[n.NumericID] = true, n
+			inService[n.NumericID], lr.Instances[n.NumericID] = true, n
 		}
 	}
 	for _, t := range ticks {
@@ -279,6 +279,6 @@ func (o *LoadResult) appendTicks(ticks []Tick, instances []InstanceRef, cutoffTi
 			}
 		}
 		// Keep empty ticks, so that a quiet second does not look like lost data.
-		o.Ticks, o.LastTick = append(o.Ticks, own), max(o.LastTick, t.Number)
+		lr.Ticks, lr.LastTick = append(lr.Ticks, own), max(lr.LastTick, t.Number)
 	}
 }

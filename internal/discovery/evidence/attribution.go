@@ -38,13 +38,13 @@ type groupCounts struct {
 	failingSet       outcome.ClientSet // hashed IDs of the failing instances; ClientSet serves as a generic set
 }
 
-func (t *groupCounts) add(o *groupCounts) {
-	t.Tally.Add(&o.Tally)
-	t.calledInstances, t.failingInstances, t.okForOthers = t.calledInstances+o.calledInstances, t.failingInstances+o.failingInstances, t.okForOthers+o.okForOthers
-	t.failingSet |= o.failingSet
+func (c *groupCounts) add(o *groupCounts) {
+	c.Tally.Add(&o.Tally)
+	c.calledInstances, c.failingInstances, c.okForOthers = c.calledInstances+o.calledInstances, c.failingInstances+o.failingInstances, c.okForOthers+o.okForOthers
+	c.failingSet |= o.failingSet
 }
 
-// countsAt returns the group's counters for a tick, resetting them on first use.
+// countsAt returns these callers' counters for a tick, resetting them on first use.
 func (g *callerGroup) countsAt(tick int64) *groupCounts {
 	t := &g.counts[tick%attributionWindow]
 	if t.tick != tick {
@@ -56,8 +56,8 @@ func (g *callerGroup) countsAt(tick int64) *groupCounts {
 // observe records whether an instance failed for this group of callers while it served others.
 // groupOutcomes comes from the group's failing callers, and allOutcomes from all the instance's
 // callers.
-func (g *callerGroup) observe(instanceID uint32, groupOutcomes *outcome.CallerOutcomes, allOutcomes outcome.Outcomes, now int64) {
-	t, n := g.countsAt(now), groupOutcomes.OK+groupOutcomes.Failed
+func (g *callerGroup) observe(instanceID uint32, groupOutcomes *outcome.CallerOutcomes, allOutcomes outcome.Outcomes, nowTick int64) {
+	t, n := g.countsAt(nowTick), groupOutcomes.OK+groupOutcomes.Failed
 	if t.calledInstances++; 2*groupOutcomes.Failed < n {
 		return
 	}
@@ -71,12 +71,12 @@ func (g *callerGroup) observe(instanceID uint32, groupOutcomes *outcome.CallerOu
 
 // failsEverywhere reports whether the callers, rather than the instances, are at fault. It requires
 // that:
-//   - most of the group's callers, and at least half of its requests, are failing;
+//   - most of these callers, and at least half of their requests, are failing;
 //   - they fail on at least two instances, and on three quarters of those they call;
 //   - other callers succeed on at least half of those instances.
-func (g *callerGroup) failsEverywhere(now int64) bool {
+func (g *callerGroup) failsEverywhere(nowTick int64) bool {
 	sum := groupCounts{}
-	for at := now; at > now-attributionWindow && sum.Results < minAttributionResults; at-- {
+	for at := nowTick; at > nowTick-attributionWindow && sum.Results < minAttributionResults; at-- {
 		if t := &g.counts[(at%attributionWindow+attributionWindow)%attributionWindow]; t.tick == at {
 			sum.add(t)
 		}
@@ -86,38 +86,41 @@ func (g *callerGroup) failsEverywhere(now int64) bool {
 }
 
 // atFault reports whether these callers, not the instances, are currently blamed for their failures.
-func (g *callerGroup) atFault(now int64) bool { return g.blamedSince != 0 && now <= g.blamedUntil }
+func (g *callerGroup) atFault(nowTick int64) bool {
+	return g.blamedSince != 0 && nowTick <= g.blamedUntil
+}
 
 // stale reports whether the callers have no recent results and are no longer blamed for failures.
-func (g *callerGroup) stale(now int64) bool {
+func (g *callerGroup) stale(nowTick int64) bool {
 	for i := range g.counts {
-		if t := g.counts[i].tick; t != 0 && t > now-attributionWindow {
+		if t := g.counts[i].tick; t != 0 && t > nowTick-attributionWindow {
 			return false
 		}
 	}
-	return !g.atFault(now)
+	return !g.atFault(nowTick)
 }
 
 // addTally adds a client's request totals to those of its zone or revision, as selected by dim.
-func (in *Collector) addTally(s *service, dim outcome.Dimension, t outcome.Tally) {
+func (c *Collector) addTally(s *service, dim outcome.Dimension, t outcome.Tally) {
 	if t.Caller == (outcome.Label{}) {
-		s.lastUnlabeled[dim] = in.tick
+		s.lastUnlabeled[dim] = c.tick
 		return
 	}
 	at, overflow := outcome.FindOrInsert(&s.groups[dim], t.Caller, (*callerGroup).name, func() *callerGroup { return &callerGroup{caller: t.Caller} })
 	if overflow {
-		in.labelOverflows++
+		c.labelOverflows++
 	}
 	if at >= 0 {
-		s.groups[dim][at].countsAt(in.tick).Tally.Add(&t)
+		s.groups[dim][at].countsAt(c.tick).Tally.Add(&t)
 	}
-	s.lastLabeled = in.tick
+	s.lastLabeled = c.tick
 }
 
 func (g *callerGroup) name() outcome.Label { return g.caller }
 
-// observeGroups records an instance's failures under each client zone and revision that saw them.
-func (in *Collector) observeGroups(o *instanceBuffer) {
+// recordFailuresByCaller records, for each calling zone and revision, whether the instance failed its
+// requests in this tick. These counts show when the callers are at fault rather than the instance.
+func (c *Collector) recordFailuresByCaller(o *instanceBuffer) {
 	if len(o.breakdown[outcome.ByZone]) == 0 {
 		return
 	}
@@ -127,7 +130,7 @@ func (in *Collector) observeGroups(o *instanceBuffer) {
 			p := &o.breakdown[dim][i]
 			at := slices.IndexFunc(o.service.groups[dim], func(g *callerGroup) bool { return g.caller == p.Caller })
 			if at >= 0 && p.OK+p.Failed > 0 {
-				o.service.groups[dim][at].observe(o.NumericID, p, all, in.tick)
+				o.service.groups[dim][at].observe(o.NumericID, p, all, c.tick)
 			}
 		}
 	}
@@ -135,62 +138,62 @@ func (in *Collector) observeGroups(o *instanceBuffer) {
 
 // attributeFailures decides, at the end of a tick, which client zones or revisions are themselves to
 // blame for their failed requests to s. Those failures do not count against the instances.
-func (in *Collector) attributeFailures(s *service) {
+func (c *Collector) attributeFailures(s *service) {
 	for dim := range outcome.NumDimensions {
 		for _, g := range s.groups[dim] {
-			if !g.failsEverywhere(in.tick) {
+			if !g.failsEverywhere(c.tick) {
 				continue
 			}
-			if !g.atFault(in.tick) {
-				g.blamedSince = in.tick
+			if !g.atFault(c.tick) {
+				g.blamedSince = c.tick
 			}
-			g.blamedUntil = in.tick + attributionLinger
+			g.blamedUntil = c.tick + attributionLinger
 		}
-		s.groups[dim] = slices.DeleteFunc(s.groups[dim], func(g *callerGroup) bool { return g.stale(in.tick) })
+		s.groups[dim] = slices.DeleteFunc(s.groups[dim], func(g *callerGroup) bool { return g.stale(c.tick) })
 	}
 }
 
 // mergeBreakdown adds the outcomes kept per client zone or revision to the instance's total. It
 // leaves out the outcomes of faulty clients, and returns their counts.
-func (o *instanceBuffer) mergeBreakdown(now int64) (excluded outcome.Counts) {
-	if len(o.breakdown[outcome.ByZone]) == 0 {
+func (b *instanceBuffer) mergeBreakdown(nowTick int64) (excluded outcome.Counts) {
+	if len(b.breakdown[outcome.ByZone]) == 0 {
 		return excluded
 	}
 	dim := outcome.ByZone
 	// If both a zone and a revision are blamed, skip only the zone, because their overlap is unknown.
-	if revisionExcluded := func(p outcome.CallerOutcomes) bool { return o.blamedOnCallers(outcome.ByRevision, &p, now) }; !slices.ContainsFunc(o.breakdown[outcome.ByZone], func(p outcome.CallerOutcomes) bool { return o.blamedOnCallers(outcome.ByZone, &p, now) }) && slices.ContainsFunc(o.breakdown[outcome.ByRevision], revisionExcluded) {
+	if revisionExcluded := func(p outcome.CallerOutcomes) bool { return b.blamedOnCallers(outcome.ByRevision, &p, nowTick) }; !slices.ContainsFunc(b.breakdown[outcome.ByZone], func(p outcome.CallerOutcomes) bool { return b.blamedOnCallers(outcome.ByZone, &p, nowTick) }) && slices.ContainsFunc(b.breakdown[outcome.ByRevision], revisionExcluded) {
 		dim = outcome.ByRevision
 	}
 	var labels []string
-	for i := range o.breakdown[dim] {
-		p := &o.breakdown[dim][i]
-		if !o.blamedOnCallers(dim, p, now) {
-			outcome.Accumulate(&o.outcomes, p.Outcomes)
+	for i := range b.breakdown[dim] {
+		p := &b.breakdown[dim][i]
+		if !b.blamedOnCallers(dim, p, nowTick) {
+			outcome.Accumulate(&b.outcomes, p.Outcomes)
 			continue
 		}
 		labels = append(labels, p.Caller.Value())
 		excluded.AddOutcomes(p.Outcomes)
 	}
 	for dim := range outcome.NumDimensions {
-		o.breakdown[dim] = o.breakdown[dim][:0]
+		b.breakdown[dim] = b.breakdown[dim][:0]
 	}
 	if len(labels) > 0 {
 		slices.Sort(labels)
-		o.callerFault = &eligibility.CallerFault{Revision: dim == outcome.ByRevision, Caller: strings.Join(labels, ", "), Results: uint32(excluded.Results), Failed: uint32(excluded.Failed)}
+		b.callerFault = &eligibility.CallerFault{Revision: dim == outcome.ByRevision, Caller: strings.Join(labels, ", "), Results: uint32(excluded.Results), Failed: uint32(excluded.Failed)}
 	}
 	return excluded
 }
 
 // blamedOnCallers reports whether the outcomes include failures that are blamed on the callers' zone
 // or revision instead of the instance.
-func (o *instanceBuffer) blamedOnCallers(dim outcome.Dimension, outcomes *outcome.CallerOutcomes, now int64) bool {
-	return outcomes.Failed > 0 && slices.ContainsFunc(o.service.groups[dim], func(g *callerGroup) bool { return g.caller == outcomes.Caller && g.atFault(now) })
+func (b *instanceBuffer) blamedOnCallers(dim outcome.Dimension, outcomes *outcome.CallerOutcomes, nowTick int64) bool {
+	return outcomes.Failed > 0 && slices.ContainsFunc(b.service.groups[dim], func(g *callerGroup) bool { return g.caller == outcomes.Caller && g.atFault(nowTick) })
 }
 
-// hasMultipleGroups reports whether the service is called from several zones or revisions, as
-// selected by dim. Callers with an unknown zone or revision count as one more group.
-func (s *service) hasMultipleGroups(dim outcome.Dimension, now int64) bool {
-	return len(s.groups[dim]) > 1 || len(s.groups[dim]) > 0 && s.lastUnlabeled[dim] != 0 && now-s.lastUnlabeled[dim] < attributionWindow
+// hasMultipleCallerGroups reports whether the service is called from several zones or revisions, as
+// selected by dim. An unknown zone or revision counts as a distinct one.
+func (s *service) hasMultipleCallerGroups(dim outcome.Dimension, nowTick int64) bool {
+	return len(s.groups[dim]) > 1 || len(s.groups[dim]) > 0 && s.lastUnlabeled[dim] != 0 && nowTick-s.lastUnlabeled[dim] < attributionWindow
 }
 
 // groupKey identifies the callers of a service that share a zone or a revision.
@@ -202,9 +205,9 @@ type groupKey struct {
 
 // countExclusiveRefusals finds the instances that refused connections from only one client zone or
 // revision in this tick. It returns their number for each such zone or revision.
-func (in *Collector) countExclusiveRefusals() map[groupKey]int {
+func (c *Collector) countExclusiveRefusals() map[groupKey]int {
 	out := map[groupKey]int{}
-	for _, o := range in.refused {
+	for _, o := range c.refused {
 		for dim := range outcome.NumDimensions {
 			if p := o.soleRefusedGroup(dim); p != nil {
 				out[groupKey{o.service, dim, p.Caller}]++
@@ -216,10 +219,10 @@ func (in *Collector) countExclusiveRefusals() map[groupKey]int {
 
 // soleRefusedGroup returns the results of the only client zone or revision whose connections the
 // instance refused. It returns nil unless there is exactly one.
-func (o *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.CallerOutcomes {
-	refusing := outcome.Total(o.outcomes, &o.breakdown).Refused
-	for i := range o.breakdown[dim] {
-		if p := &o.breakdown[dim][i]; p.Refused != 0 && p.Refused == refusing && p.Caller != (outcome.Label{}) {
+func (b *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.CallerOutcomes {
+	refusing := outcome.Total(b.outcomes, &b.breakdown).Refused
+	for i := range b.breakdown[dim] {
+		if p := &b.breakdown[dim][i]; p.Refused != 0 && p.Refused == refusing && p.Caller != (outcome.Label{}) {
 			return p
 		}
 	}
@@ -229,13 +232,13 @@ func (o *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.Caller
 // mayBeCallerFault reports whether the instance's refused connections may be caused by a problem in
 // one client zone or revision. refusals counts, for each of those, the instances that refused only
 // it.
-func (o *instanceBuffer) mayBeCallerFault(refusals map[groupKey]int, now int64) bool {
-	if slices.ContainsFunc(o.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
+func (b *instanceBuffer) mayBeCallerFault(refusals map[groupKey]int, nowTick int64) bool {
+	if slices.ContainsFunc(b.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false
 	}
 	for dim := range outcome.NumDimensions {
 		// Only one of several groups was refused, and other instances refused that group too.
-		if p := o.soleRefusedGroup(dim); p != nil && refusals[groupKey{o.service, dim, p.Caller}] > 1 && o.service.hasMultipleGroups(dim, now) {
+		if p := b.soleRefusedGroup(dim); p != nil && refusals[groupKey{b.service, dim, p.Caller}] > 1 && b.service.hasMultipleCallerGroups(dim, nowTick) {
 			return true
 		}
 	}
@@ -254,13 +257,13 @@ type FaultyCaller struct {
 
 // FaultyCallers returns the client zones and revisions that are currently blamed for their own failed
 // requests, sorted by service and caller.
-func (in *Collector) FaultyCallers() (out []FaultyCaller) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	for _, s := range in.services {
+func (c *Collector) FaultyCallers() (out []FaultyCaller) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, s := range c.services {
 		for dim := range outcome.NumDimensions {
 			for _, g := range s.groups[dim] {
-				if g.atFault(in.tick) {
+				if g.atFault(c.tick) {
 					out = append(out, FaultyCaller{s.name, dim == outcome.ByRevision, g.caller.Value(), g.blamedSince})
 				}
 			}
@@ -273,8 +276,8 @@ func (in *Collector) FaultyCallers() (out []FaultyCaller) {
 }
 
 // LabelOverflows returns how often a service had too many client zones or revisions to track.
-func (in *Collector) LabelOverflows() uint64 {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return in.labelOverflows
+func (c *Collector) LabelOverflows() uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.labelOverflows
 }

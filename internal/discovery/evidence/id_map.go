@@ -13,27 +13,27 @@ type page[T any] struct {
 }
 
 // Get returns the value for numericID, or nil.
-func (b *IDMap[T]) Get(numericID uint32) *T {
+func (m *IDMap[T]) Get(numericID uint32) *T {
 	i := numericID >> pageBits
-	if int(i) >= len(b.pages) || b.pages[i] == nil {
+	if int(i) >= len(m.pages) || m.pages[i] == nil {
 		return nil
 	}
-	return b.pages[i].values[numericID&(1<<pageBits-1)]
+	return m.pages[i].values[numericID&(1<<pageBits-1)]
 }
 
 // Set stores x for numericID. A nil x deletes the entry.
-func (b *IDMap[T]) Set(numericID uint32, x *T) {
-	if b.Get(numericID) == x {
+func (m *IDMap[T]) Set(numericID uint32, x *T) {
+	if m.Get(numericID) == x {
 		return
 	}
 	i := int(numericID >> pageBits)
-	for i >= len(b.pages) {
-		b.pages = append(b.pages, nil)
+	for i >= len(m.pages) {
+		m.pages = append(m.pages, nil)
 	}
-	if b.pages[i] == nil {
-		b.pages[i] = &page[T]{}
+	if m.pages[i] == nil {
+		m.pages[i] = &page[T]{}
 	}
-	p := b.pages[i]
+	p := m.pages[i]
 	at := &p.values[numericID&(1<<pageBits-1)]
 	if *at != nil {
 		p.n--
@@ -42,6 +42,6 @@ func (b *IDMap[T]) Set(numericID uint32, x *T) {
 		p.n++
 	}
 	if p.n == 0 {
-		b.pages[i] = nil
+		m.pages[i] = nil
 	}
 }

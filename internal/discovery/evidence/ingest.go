@@ -26,10 +26,10 @@ type Instance struct {
 type Collector struct {
 	mu             sync.Mutex
 	instances      IDMap[instanceBuffer]
-	services       map[string]*service // keyed by name; only services with instances
-	refused        []*instanceBuffer   // instances with refused connections, queued for EmitEarly
-	early          []InstanceEvidence  // evidence that EmitEarly emitted in this tick
-	proberHealth   map[uint32]*eligibility.ProberHealth
+	services       map[string]*service                  // keyed by name; only services with instances
+	refused        []*instanceBuffer                    // instances with refused connections, queued for EmitEarly
+	early          []InstanceEvidence                   // evidence that EmitEarly emitted in this tick
+	proberHealth   map[uint32]*eligibility.ProberHealth // by numeric prober ID
 	identities     outcome.IdentityTracker
 	probeInterval  int // seconds
 	tick           int64
@@ -106,20 +106,20 @@ func New(lastTick int64, probeInterval int) *Collector {
 }
 
 // SetInstance adds or updates an instance.
-func (in *Collector) SetInstance(x Instance) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	o := in.instances.Get(x.NumericID)
+func (c *Collector) SetInstance(x Instance) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	o := c.instances.Get(x.NumericID)
 	if o == nil {
-		s := in.services[x.Service]
+		s := c.services[x.Service]
 		if s == nil {
 			s = &service{name: x.Service}
-			in.services[x.Service] = s
+			c.services[x.Service] = s
 		}
 		s.instances++
 		o = s.newBuffer()
 		o.lastServiceTotal = o.service.total
-		in.instances.Set(x.NumericID, o)
+		c.instances.Set(x.NumericID, o)
 		o.probes, o.passingProbers = o.probesBuf[:0], o.passingBuf[:0]
 	}
 	o.Instance, o.acceptsOutcomes = x, x.Profile.Outcomes
@@ -144,21 +144,21 @@ func (s *service) newBuffer() *instanceBuffer {
 }
 
 // RemoveInstance deletes an instance. Later reports about it are discarded.
-func (in *Collector) RemoveInstance(numericID uint32) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if o := in.instances.Get(numericID); o != nil {
+func (c *Collector) RemoveInstance(numericID uint32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if o := c.instances.Get(numericID); o != nil {
 		o.NumericID = 0 // the next EndTick drops its evidence and frees the buffer
-		in.markDirty(o)
-		in.instances.Set(numericID, nil)
+		c.markDirty(o)
+		c.instances.Set(numericID, nil)
 		if o.service.instances--; o.service.instances == 0 {
-			delete(in.services, o.service.name)
+			delete(c.services, o.service.name)
 		}
 	}
 }
 
 // markDirty queues an instance's buffer for processing at the end of the tick.
-func (in *Collector) markDirty(o *instanceBuffer) {
+func (c *Collector) markDirty(o *instanceBuffer) {
 	if !o.dirty {
 		o.dirty = true
 		o.service.dirty = append(o.service.dirty, o)
@@ -173,42 +173,42 @@ const (
 )
 
 // Discarded returns the number of discarded health reports by reason.
-func (in *Collector) Discarded() map[outcome.DiscardReason]uint64 {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return maps.Clone(in.discarded)
+func (c *Collector) Discarded() map[outcome.DiscardReason]uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.discarded)
 }
 
 // CountDiscarded counts n health reports that were rejected before they reached the Collector.
-func (in *Collector) CountDiscarded(reason outcome.DiscardReason, n int) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.discarded[reason] += uint64(max(n, 0))
+func (c *Collector) CountDiscarded(reason outcome.DiscardReason, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.discarded[reason] += uint64(max(n, 0))
 }
 
 // ReceivedBytes returns the total size of the health reports received, by type of report.
-func (in *Collector) ReceivedBytes() map[string]uint64 {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return maps.Clone(in.receivedBytes)
+func (c *Collector) ReceivedBytes() map[string]uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.receivedBytes)
 }
 
 // AddReceivedBytes adds to the total size of the health reports of one type.
-func (in *Collector) AddReceivedBytes(reportType string, bytes uint64) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.receivedBytes[reportType] += bytes
+func (c *Collector) AddReceivedBytes(reportType string, bytes uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.receivedBytes[reportType] += bytes
 }
 
 // DisabledSignals returns the kinds of evidence that a service sent in the last windowTicks although
 // its health contract disables them. Probes never appear, because they run only if enabled.
-func (in *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.SignalSet) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	s := in.services[name]
+func (c *Collector) DisabledSignals(name string, windowTicks int) (p eligibility.SignalSet) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.services[name]
 	if s == nil {
 		return p
 	}
-	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(windowTicks) }
+	recent := func(at int64) bool { return at != 0 && c.tick-at <= int64(windowTicks) }
 	return eligibility.SignalSet{Self: recent(s.lastDroppedTick.self), Outcomes: recent(s.lastDroppedTick.outcomes)}
 }

@@ -26,44 +26,44 @@ type MergedBatch struct {
 const maxMergedReports = 1 << 20
 
 // AddMerged records outcomes that a relay has summed over its clients, discarding invalid ones.
-func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
+func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	switch {
 	case len(b.Instances) > outcome.MaxRelayBatchInstances || len(b.Subtotals) > outcome.MaxRelayBatchInstances || len(b.Labels) > outcome.MaxBatchLabels:
-		in.discarded[outcome.TooLarge] += uint64(len(b.Instances))
+		c.discarded[outcome.TooLarge] += uint64(len(b.Instances))
 		return
 	case b.Sequence <= r.lastSequence:
-		in.discarded[outcome.Repeated] += uint64(len(b.Instances))
+		c.discarded[outcome.Repeated] += uint64(len(b.Instances))
 		return
 	}
 	r.lastSequence, b.Reports = b.Sequence, min(b.Reports, maxMergedReports)
-	labels := in.parseLabels(b.Labels)
+	labels := c.parseLabels(b.Labels)
 	for i := range b.Subtotals {
-		in.addSubtotal(&b.Subtotals[i], b.Reports, labels)
+		c.addSubtotal(&b.Subtotals[i], b.Reports, labels)
 	}
 	for i := range b.Instances {
 		x := &b.Instances[i].Outcomes
-		o := in.instances.Get(b.Instances[i].Instance)
+		o := c.instances.Get(b.Instances[i].Instance)
 		switch {
 		case o == nil:
-			in.discarded[outcome.UnknownInstance]++
+			c.discarded[outcome.UnknownInstance]++
 		case !o.Profile.Outcomes:
-			in.discarded[outcome.Undeclared]++
-			o.service.lastDroppedTick.outcomes = in.tick
+			c.discarded[outcome.Undeclared]++
+			o.service.lastDroppedTick.outcomes = c.tick
 		case !outcome.Plausible(x, b.Reports) || !b.Instances[i].Partition.SumsTo(x):
-			in.discarded[outcome.OutOfRange]++
+			c.discarded[outcome.OutOfRange]++
 		default:
 			o.stats.Add(&b.Instances[i].Stats)
 			if x.OK+x.Failed == 0 {
 				continue
 			}
-			in.markDirty(o)
+			c.markDirty(o)
 			o.addRelayOutcomes(x, &b.Instances[i].Partition, labels)
 			if x.Refused != 0 {
-				in.markRefused(o)
+				c.markRefused(o)
 			}
-			if o.earlyEjectionTick != in.tick {
+			if o.earlyEjectionTick != c.tick {
 				o.service.current.Results += uint64(x.OK + x.Failed)
 				o.service.current.Failed += uint64(x.Failed)
 			}
@@ -72,12 +72,12 @@ func (in *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 }
 
 // parseLabels parses client zone and revision names. Index 0 of the result is an extra, empty label.
-func (in *Collector) parseLabels(texts []string) []outcome.Label {
+func (c *Collector) parseLabels(texts []string) []outcome.Label {
 	out := make([]outcome.Label, len(texts)+1)
 	for i, text := range texts {
 		ok := false
 		if out[i+1], ok = outcome.ParseLabel(text); !ok {
-			in.discarded[outcome.Misnamed]++
+			c.discarded[outcome.Misnamed]++
 		}
 	}
 	return out
@@ -85,41 +85,41 @@ func (in *Collector) parseLabels(texts []string) []outcome.Label {
 
 // addSubtotal records a relay's request totals for one client zone or revision, whose name is in
 // labels. It discards totals that are inconsistent, or too large for the number of client reports.
-func (in *Collector) addSubtotal(g *outcome.ServiceSubtotal, reports uint32, labels []outcome.Label) {
+func (c *Collector) addSubtotal(g *outcome.ServiceSubtotal, reports uint32, labels []outcome.Label) {
 	t := outcome.Tally{Results: g.Results, Failed: g.Failed, Reporters: g.Reporters, Failing: g.Failing}
 	if g.LabelIndex > 0 && g.LabelIndex < len(labels) {
 		t.Caller = labels[g.LabelIndex]
 	}
-	s := in.services[g.Service]
+	s := c.services[g.Service]
 	switch {
 	case s == nil: // the service has no instances
 		return
 	case g.Failed > g.Results, g.Results > outcome.MaxResultsPerClient*outcome.MaxBatchInstances*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
-		in.discarded[outcome.OutOfRange]++
+		c.discarded[outcome.OutOfRange]++
 		return
 	}
 	k := outcome.ByZone
 	if g.IsRevision {
 		k = outcome.ByRevision
 	}
-	in.addTally(s, k, t)
+	c.addTally(s, k, t)
 }
 
 // addRelayOutcomes adds outcomes that a relay summed over its clients. breakdown splits the same
 // outcomes by client zone and revision. labels holds the zone and revision names.
-func (o *instanceBuffer) addRelayOutcomes(x *outcome.Outcomes, breakdown *outcome.Partition, labels []outcome.Label) {
+func (b *instanceBuffer) addRelayOutcomes(x *outcome.Outcomes, breakdown *outcome.Partition, labels []outcome.Label) {
 	if len(breakdown.Zones) == 0 {
-		outcome.Accumulate(&o.outcomes, *x)
+		outcome.Accumulate(&b.outcomes, *x)
 		return
 	}
-	outcome.Accumulate(&o.outcomes, breakdown.Healthy)
+	outcome.Accumulate(&b.outcomes, breakdown.Healthy)
 	for k, parts := range [outcome.NumDimensions][]outcome.Subtotal{breakdown.Zones, breakdown.Revisions} {
 		for _, p := range parts {
 			c := outcome.Label{}
 			if p.LabelIndex > 0 && p.LabelIndex < len(labels) {
 				c = labels[p.LabelIndex]
 			}
-			o.breakdown[k].Add(c, p.Outcomes)
+			b.breakdown[k].Add(c, p.Outcomes)
 		}
 	}
 }

@@ -25,26 +25,26 @@ func NewClientStream(identity string) *ClientStream {
 }
 
 // AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
-func (in *Collector) AddOutcomes(r *ClientStream, b Batch) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
+func (c *Collector) AddOutcomes(r *ClientStream, b Batch) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	r.SetCaller(b.Caller)
-	if !r.Admit(b.Sequence, len(b.Instances), in.tick, in.discarded) {
+	if !r.Admit(b.Sequence, len(b.Instances), c.tick, c.discarded) {
 		return
 	}
-	shared := in.identities.RecordReport(&r.Stream, in.tick)
+	shared := c.identities.RecordReport(&r.Stream, c.tick)
 	clear(r.batchTotals)
-	in.scanID += 2
-	in.scratch = in.scratch[:0]
+	c.scanID += 2
+	c.scratch = c.scratch[:0]
 	for i := range b.Instances { // in a loop of their own, the cache misses of these lookups overlap
-		o, n, failed := in.lookUpCounts(&b.Instances[i])
-		in.scratch = append(in.scratch, cappedCounts{o, n, failed})
+		o, n, failed := c.lookUpCounts(&b.Instances[i])
+		c.scratch = append(c.scratch, cappedCounts{o, n, failed})
 	}
 	// Sum the reporter's results per service, with one map update for each run of a service's rows.
 	var current *service
 	var total outcome.Counts
-	for i, x := range in.scratch {
-		if x.buffer == nil || !x.buffer.firstInScan(in.scanID) {
+	for i, x := range c.scratch {
+		if x.buffer == nil || !x.buffer.firstInScan(c.scanID) {
 			continue
 		}
 		x.buffer.stats.AddCounts(&b.Instances[i])
@@ -62,21 +62,21 @@ func (in *Collector) AddOutcomes(r *ClientStream, b Batch) {
 	for s, f := range r.batchTotals {
 		for k := range outcome.NumDimensions {
 			if f.Results > 0 {
-				in.addTally(s, k, r.NewTally(k, f))
+				c.addTally(s, k, r.NewTally(k, f))
 			}
 		}
 	}
-	for i, x := range in.scratch {
+	for i, x := range c.scratch {
 		switch {
 		case x.buffer == nil:
-			in.discardReport(&b.Instances[i])
-		case !x.buffer.firstInScan(in.scanID + 1):
-			in.discarded[outcome.TooMany]++
+			c.discardReport(&b.Instances[i])
+		case !x.buffer.firstInScan(c.scanID + 1):
+			c.discarded[outcome.TooMany]++
 		default:
 			if x.buffer.service != current {
 				current, total = x.buffer.service, r.batchTotals[x.buffer.service]
 			}
-			in.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
+			c.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
 		}
 	}
 }
@@ -89,16 +89,16 @@ type cappedCounts struct {
 
 // firstInScan marks the instance as seen in one scan of a client's report. It returns false if the
 // scan has already seen the instance.
-func (o *instanceBuffer) firstInScan(scanID uint64) bool {
-	first := o.lastScanID != scanID
-	o.lastScanID = scanID
+func (b *instanceBuffer) firstInScan(scanID uint64) bool {
+	first := b.lastScanID != scanID
+	b.lastScanID = scanID
 	return first
 }
 
 // lookUpCounts returns the reported instance's buffer and request counts. The counts are capped to
 // limit one client's influence. buf is nil if the report must be discarded.
-func (in *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instanceBuffer, total, failed uint32) {
-	buf = in.instances.Get(report.Instance)
+func (c *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instanceBuffer, total, failed uint32) {
+	buf = c.instances.Get(report.Instance)
 	if buf == nil || !buf.acceptsOutcomes || !report.Valid() {
 		return nil, 0, 0
 	}
@@ -107,22 +107,22 @@ func (in *Collector) lookUpCounts(report *outcome.InstanceCounts) (buf *instance
 }
 
 // discardReport counts an unusable client report under the reason for which it was rejected.
-func (in *Collector) discardReport(report *outcome.InstanceCounts) {
-	switch o := in.instances.Get(report.Instance); {
+func (c *Collector) discardReport(report *outcome.InstanceCounts) {
+	switch o := c.instances.Get(report.Instance); {
 	case o == nil:
-		in.discarded[outcome.UnknownInstance]++
+		c.discarded[outcome.UnknownInstance]++
 	case !o.Profile.Outcomes:
-		in.discarded[outcome.Undeclared]++
-		o.service.lastDroppedTick.outcomes = in.tick
+		c.discarded[outcome.Undeclared]++
+		o.service.lastDroppedTick.outcomes = c.tick
 	default:
-		in.discarded[outcome.OutOfRange]++
+		c.discarded[outcome.OutOfRange]++
 	}
 }
 
 // addInstanceOutcomes records a client's report about one instance. capped holds the report's counts
 // after the per-client limit. serviceTotal covers that client's requests to the whole service.
 // sharedIdentity is true if other streams use the client's identity.
-func (in *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, capped cappedCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
+func (c *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, capped cappedCounts, serviceTotal outcome.Counts, report *outcome.InstanceCounts) {
 	if capped.total == 0 {
 		return
 	}
@@ -133,34 +133,34 @@ func (in *Collector) addInstanceOutcomes(r *ClientStream, sharedIdentity bool, c
 		if o.quota == nil {
 			o.quota = &outcome.Quota{}
 		}
-		if x = o.quota.Scale(x, in.tick); x.OK+x.Failed == 0 {
+		if x = o.quota.Scale(x, c.tick); x.OK+x.Failed == 0 {
 			return
 		}
 	}
-	in.markDirty(o)
+	c.markDirty(o)
 	r.Record(&o.outcomes, &o.breakdown, serviceTotal, x)
 	if x.Refused != 0 {
-		in.markRefused(o)
+		c.markRefused(o)
 	}
-	if o.earlyEjectionTick != in.tick {
+	if o.earlyEjectionTick != c.tick {
 		o.service.current.AddOutcomes(x)
 	}
 }
 
 // fillExpectedFailures estimates how many of the instance's requests would have failed on the
 // service's other instances. It skips requests that already have such an estimate.
-func (o *instanceBuffer) fillExpectedFailures() {
-	uncompared := uint64(o.outcomes.OK + o.outcomes.Failed - o.outcomes.Compared)
-	others := o.service.current.Results - uint64(o.outcomes.OK+o.outcomes.Failed)
+func (b *instanceBuffer) fillExpectedFailures() {
+	uncompared := uint64(b.outcomes.OK + b.outcomes.Failed - b.outcomes.Compared)
+	others := b.service.current.Results - uint64(b.outcomes.OK+b.outcomes.Failed)
 	if uncompared == 0 || others == 0 {
 		return
 	}
-	rate := (o.service.current.Failed - uint64(o.outcomes.Failed)) * 1000 / others
-	o.outcomes.Compared += uint32(uncompared)
-	o.outcomes.ExpectedMilliFailures += uncompared * rate
-	o.outcomes.TopFailingClients = slices.Clone(o.outcomes.TopFailingClients)
-	for i := range o.outcomes.TopFailingClients {
-		s := &o.outcomes.TopFailingClients[i]
+	rate := (b.service.current.Failed - uint64(b.outcomes.Failed)) * 1000 / others
+	b.outcomes.Compared += uint32(uncompared)
+	b.outcomes.ExpectedMilliFailures += uncompared * rate
+	b.outcomes.TopFailingClients = slices.Clone(b.outcomes.TopFailingClients)
+	for i := range b.outcomes.TopFailingClients {
+		s := &b.outcomes.TopFailingClients[i]
 		s.Compared, s.ExpectedMilliFailures = s.Results, s.ExpectedMilliFailures+(s.Results-s.Compared)*rate
 	}
 }
@@ -171,21 +171,21 @@ const maxPeerRatio = 4
 
 // countPeerRequests records the other instances' requests, as a baseline for this instance's failure
 // rate. The service's total must already include the current tick.
-func (o *instanceBuffer) countPeerRequests() {
+func (b *instanceBuffer) countPeerRequests() {
 	var own outcome.Counts
-	if own.AddOutcomes(o.outcomes); own.Results == 0 {
+	if own.AddOutcomes(b.outcomes); own.Results == 0 {
 		return
 	}
 	// Count since this instance's last outcomes: at low traffic, two are rarely called in the same tick.
-	peers := o.service.total
-	peers.Sub(o.lastServiceTotal)
+	peers := b.service.total
+	peers.Sub(b.lastServiceTotal)
 	peers.Sub(own)
-	o.lastServiceTotal = o.service.total
+	b.lastServiceTotal = b.service.total
 	// Scale down, so that old requests do not dominate after this instance was idle.
-	if limit := min(maxPeerRatio*own.Results*uint64(o.service.instances), outcome.MaxCount); peers.Results > limit {
+	if limit := min(maxPeerRatio*own.Results*uint64(b.service.instances), outcome.MaxCount); peers.Results > limit {
 		peers = outcome.Counts{Results: limit, Failed: (peers.Failed*limit + peers.Results/2) / peers.Results}
 	}
-	o.outcomes.PeerResults, o.outcomes.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
+	b.outcomes.PeerResults, b.outcomes.PeerFailed = uint32(peers.Results), uint32(peers.Failed)
 }
 
 // statsWindow is the number of seconds of request statistics that [Collector.RecentStats] covers.
@@ -198,30 +198,30 @@ type tickStats struct {
 }
 
 // takeStats returns the request statistics collected since the previous call, or nil.
-func (o *instanceBuffer) takeStats(now int64) *outcome.Stats {
-	if o.stats.Empty() {
+func (b *instanceBuffer) takeStats(nowTick int64) *outcome.Stats {
+	if b.stats.Empty() {
 		return nil
 	}
-	stats := o.stats.Stats()
-	o.stats = outcome.Accumulator{}
-	o.expireStats(now)
-	o.recentStats = append(o.recentStats, tickStats{now, &stats})
+	stats := b.stats.Stats()
+	b.stats = outcome.Accumulator{}
+	b.expireStats(nowTick)
+	b.recentStats = append(b.recentStats, tickStats{nowTick, &stats})
 	return &stats
 }
 
-func (o *instanceBuffer) expireStats(now int64) {
-	o.recentStats = slices.DeleteFunc(o.recentStats, func(s tickStats) bool { return now-s.tick >= statsWindow })
+func (b *instanceBuffer) expireStats(nowTick int64) {
+	b.recentStats = slices.DeleteFunc(b.recentStats, func(s tickStats) bool { return nowTick-s.tick >= statsWindow })
 }
 
 // RecentStats returns an instance's request statistics for about the last statsWindow seconds.
-func (in *Collector) RecentStats(numericID uint32) outcome.Stats {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	o := in.instances.Get(numericID)
+func (c *Collector) RecentStats(numericID uint32) outcome.Stats {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	o := c.instances.Get(numericID)
 	if o == nil {
 		return outcome.Stats{}
 	}
-	o.expireStats(in.tick)
+	o.expireStats(c.tick)
 	sum := o.stats
 	for _, s := range o.recentStats {
 		sum.Add(s.stats)

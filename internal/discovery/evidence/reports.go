@@ -10,7 +10,7 @@ import (
 
 // ProbeResult is the result of one probe of an instance.
 type ProbeResult struct {
-	Instance uint32
+	Instance uint32 // numeric ID
 	Result   eligibility.ProbeResult
 	// Age is the result's age on arrival. Results older than maxProbeAge are discarded.
 	Age time.Duration
@@ -25,50 +25,50 @@ const (
 
 // AddProbes records a prober's results. It discards those for instances outside the prober's current
 // and previous assignments.
-func (in *Collector) AddProbes(prober uint32, results []ProbeResult) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
+func (c *Collector) AddProbes(prober uint32, results []ProbeResult) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if len(results) > outcome.MaxBatchInstances {
-		in.discarded[outcome.TooLarge] += uint64(len(results))
+		c.discarded[outcome.TooLarge] += uint64(len(results))
 		return
 	}
-	w := in.proberHealth[prober]
+	w := c.proberHealth[prober]
 	if w == nil {
-		w = eligibility.NewProberHealth(in.probeInterval)
-		in.proberHealth[prober] = w
+		w = eligibility.NewProberHealth(c.probeInterval)
+		c.proberHealth[prober] = w
 	}
 	for _, l := range results {
-		o := in.instances.Get(l.Instance)
+		o := c.instances.Get(l.Instance)
 		switch {
 		case o == nil:
-			in.discarded[outcome.UnknownInstance]++
+			c.discarded[outcome.UnknownInstance]++
 		case !o.Profile.Probe:
-			in.discarded[outcome.Undeclared]++
+			c.discarded[outcome.Undeclared]++
 		case !slices.Contains(o.Probers, prober) && !slices.Contains(o.PreviousProbers, prober):
-			in.discarded[NotAssigned]++
+			c.discarded[NotAssigned]++
 		case l.Result > eligibility.Refused || l.Age < 0:
-			in.discarded[outcome.OutOfRange]++
+			c.discarded[outcome.OutOfRange]++
 		case l.Age > maxProbeAge:
-			in.discarded[TooOld]++
+			c.discarded[TooOld]++
 		case o.probeCount(prober) >= maxProbesPerTick:
-			in.discarded[outcome.TooMany]++
+			c.discarded[outcome.TooMany]++
 		default:
-			w.Observe(l.Instance, l.Result, in.tick)
-			in.markDirty(o)
+			w.Observe(l.Instance, l.Result, c.tick)
+			c.markDirty(o)
 			o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: l.Result, Count: 1})
 			if l.Result != eligibility.Good || !slices.Contains(o.passingProbers, prober) {
 				o.probeChanged = true
 			}
 			if l.Result == eligibility.Refused {
-				in.markRefused(o)
+				c.markRefused(o)
 			}
 		}
 	}
 }
 
 // probeCount returns how many of a prober's results are buffered for the instance.
-func (o *instanceBuffer) probeCount(prober uint32) (n int) {
-	for _, p := range o.probes {
+func (b *instanceBuffer) probeCount(prober uint32) (n int) {
+	for _, p := range b.probes {
 		if p.Prober == prober {
 			n++
 		}
@@ -77,11 +77,11 @@ func (o *instanceBuffer) probeCount(prober uint32) (n int) {
 }
 
 // SuspectProbers returns the sorted numeric IDs of the probers for which most targets are failing.
-func (in *Collector) SuspectProbers() (probers []uint32) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	for p, w := range in.proberHealth {
-		if w.Suspect(in.tick) {
+func (c *Collector) SuspectProbers() (probers []uint32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for p, w := range c.proberHealth {
+		if w.Suspect(c.tick) {
 			probers = append(probers, p)
 		}
 	}
@@ -90,21 +90,21 @@ func (in *Collector) SuspectProbers() (probers []uint32) {
 }
 
 // ProberCounts returns the number of failed and total targets in a prober's last interval.
-func (in *Collector) ProberCounts(prober uint32) (failed, total int) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if w := in.proberHealth[prober]; w != nil {
-		return w.Counts(in.tick)
+func (c *Collector) ProberCounts(prober uint32) (failed, total int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if w := c.proberHealth[prober]; w != nil {
+		return w.Counts(c.tick)
 	}
 	return 0, 0
 }
 
 // AddSelfReport records a self-report. It is discarded unless the authenticated reporter is the
 // instance itself.
-func (in *Collector) AddSelfReport(reporter, instance uint32, s eligibility.SelfReport) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.addSelfReport(reporter, instance, &s)
+func (c *Collector) AddSelfReport(reporterID, instanceID uint32, s eligibility.SelfReport) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.addSelfReport(reporterID, instanceID, &s)
 }
 
 // SelfReport is an instance's report about itself.
@@ -115,30 +115,30 @@ type SelfReport struct {
 
 // AddSelfReports records reports whose origin the caller has verified. It retains the slice, which
 // may be passed again but must not be modified.
-func (in *Collector) AddSelfReports(reports []SelfReport) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
+func (c *Collector) AddSelfReports(reports []SelfReport) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for i := range reports {
 		r := &reports[i]
-		in.addSelfReport(r.Instance, r.Instance, &r.Self)
+		c.addSelfReport(r.Instance, r.Instance, &r.Self)
 	}
 }
 
-func (in *Collector) addSelfReport(reporter, instance uint32, s *eligibility.SelfReport) {
-	o := in.instances.Get(instance)
+func (c *Collector) addSelfReport(reporterID, instanceID uint32, s *eligibility.SelfReport) {
+	o := c.instances.Get(instanceID)
 	switch {
 	case o == nil:
-		in.discarded[outcome.UnknownInstance]++
-	case reporter != instance:
-		in.discarded[IdentityMismatch]++
+		c.discarded[outcome.UnknownInstance]++
+	case reporterID != instanceID:
+		c.discarded[IdentityMismatch]++
 	case !o.Profile.Self:
-		in.discarded[outcome.Undeclared]++
-		o.service.lastDroppedTick.self = in.tick
+		c.discarded[outcome.Undeclared]++
+		o.service.lastDroppedTick.self = c.tick
 	case o.selfReport == s: // already recorded and not emitted yet
 	case len(s.Dependencies) > maxDependencies || slices.ContainsFunc(s.Dependencies, func(p eligibility.Permille) bool { return p > 1000 }):
-		in.discarded[outcome.OutOfRange]++
+		c.discarded[outcome.OutOfRange]++
 	default:
-		in.markDirty(o)
+		c.markDirty(o)
 		o.selfReport, o.selfChanged = s, o.lastSelfReportTick == 0 || !equalSelfReports(*s, o.lastSelfReport)
 	}
 }

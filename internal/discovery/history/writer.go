@@ -90,30 +90,30 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	return r
 }
 
-func (r *Writer) addToIndex(x Record) {
+func (wr *Writer) addToIndex(x Record) {
 	e := recordRef{x.Key(), x.Instance, x.Tick}
-	list := r.storedRecords[x.Service]
+	list := wr.storedRecords[x.Service]
 	if i, found := slices.BinarySearchFunc(list, e, func(a, b recordRef) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
-		r.storedRecords[x.Service] = slices.Insert(list, i, e)
+		wr.storedRecords[x.Service] = slices.Insert(list, i, e)
 	}
-	if r.lastChanges[x.Service] == nil {
-		r.lastChanges[x.Service] = map[string]lastChange{}
+	if wr.lastChanges[x.Service] == nil {
+		wr.lastChanges[x.Service] = map[string]lastChange{}
 	}
-	if old := r.lastChanges[x.Service][x.Instance]; old.tick <= x.Tick {
-		r.lastChanges[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
+	if old := wr.lastChanges[x.Service][x.Instance]; old.tick <= x.Tick {
+		wr.lastChanges[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
 	}
 }
 
 // ChangedAt returns the time of an instance's last stored verdict change, or zero if there is none.
-func (r *Writer) ChangedAt(service, instance string) time.Time {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.lastChanges[service][instance].at
+func (wr *Writer) ChangedAt(service, instance string) time.Time {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return wr.lastChanges[service][instance].at
 }
 
 // QueueAndWait calls Queue and waits up to maxCommitWait for the writes to be stored.
-func (r *Writer) QueueAndWait(ctx context.Context, records []Record) {
-	written, queued := r.Queue(records)
+func (wr *Writer) QueueAndWait(ctx context.Context, records []Record) {
+	written, queued := wr.Queue(records)
 	if !queued {
 		return
 	}
@@ -122,150 +122,150 @@ func (r *Writer) QueueAndWait(ctx context.Context, records []Record) {
 	select {
 	case <-written:
 	case <-timer.C:
-		r.markPendingLate()
+		wr.markPendingLate()
 	case <-ctx.Done():
 	}
 }
 
 // Queue starts storing the records and all staged writes. It returns a channel that is closed once
 // they are stored, or nil and false if there is nothing new to store.
-func (r *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(records) == 0 && !r.needsCommit {
+func (wr *Writer) Queue(records []Record) (written <-chan struct{}, queued bool) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	if len(records) == 0 && !wr.needsCommit {
 		return nil, false
 	}
-	r.needsCommit = false
+	wr.needsCommit = false
 	select {
-	case <-r.written:
-		r.written = make(chan struct{})
+	case <-wr.written:
+		wr.written = make(chan struct{})
 	default: // earlier writes are pending
 	}
 	for _, x := range records {
-		r.pendingRecords = append(r.pendingRecords, &pendingRecord{Record: x})
+		wr.pendingRecords = append(wr.pendingRecords, &pendingRecord{Record: x})
 	}
-	if excess := len(r.pendingRecords) - maxPendingRecords; excess > 0 && excess <= len(r.pendingRecords)-r.recordsInFlight {
-		r.pendingRecords = slices.Delete(r.pendingRecords, r.recordsInFlight, r.recordsInFlight+excess)
-		r.dropped += uint64(excess)
+	if excess := len(wr.pendingRecords) - maxPendingRecords; excess > 0 && excess <= len(wr.pendingRecords)-wr.recordsInFlight {
+		wr.pendingRecords = slices.Delete(wr.pendingRecords, wr.recordsInFlight, wr.recordsInFlight+excess)
+		wr.dropped += uint64(excess)
 	}
-	notify.Signal(r.wake)
-	return r.written, true
+	notify.Signal(wr.wake)
+	return wr.written, true
 }
 
 // markPendingLate notes in each pending record that the change took effect before it was stored.
-func (r *Writer) markPendingLate() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, w := range r.pendingRecords {
+func (wr *Writer) markPendingLate() {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	for _, w := range wr.pendingRecords {
 		if !w.StoredLate {
 			w.StoredLate = true
-			r.lateCount++
+			wr.lateCount++
 		}
 	}
 }
 
 // Run stores queued writes until ctx is done, and then makes one final attempt.
-func (r *Writer) Run(ctx context.Context) {
+func (wr *Writer) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), FinalWriteTimeout)
 			defer cancel()
-			r.commitNextBatch(last)
+			wr.commitNextBatch(last)
 			return
-		case <-r.wake:
+		case <-wr.wake:
 		}
-		for r.commitNextBatch(ctx) && ctx.Err() == nil {
+		for wr.commitNextBatch(ctx) && ctx.Err() == nil {
 		}
 	}
 }
 
-func (r *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
-	writes := r.nextBatch()
+func (wr *Writer) commitNextBatch(ctx context.Context) (morePending bool) {
+	writes := wr.nextBatch()
 	if len(writes) == 0 {
-		return r.finishBatch(true)
+		return wr.finishBatch(true)
 	}
-	err := r.commit(ctx, writes)
+	err := wr.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
-		r.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
-		r.markPendingLate()
+		wr.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
+		wr.markPendingLate()
 		retry.Sleep(ctx, commitRetryDelay)
 	}
-	return r.finishBatch(err == nil)
+	return wr.finishBatch(err == nil)
 }
 
-func (r *Writer) nextBatch() (writes []store.Write) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.recordsInFlight = min(len(r.pendingRecords), maxWritesPerCommit)
-	for _, w := range r.pendingRecords[:r.recordsInFlight] {
+func (wr *Writer) nextBatch() (writes []store.Write) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	wr.recordsInFlight = min(len(wr.pendingRecords), maxWritesPerCommit)
+	for _, w := range wr.pendingRecords[:wr.recordsInFlight] {
 		w.writtenAsLate = w.StoredLate
 		writes = append(writes, w.toStoreWrite())
 	}
-	r.docsInFlight = min(len(r.pendingDocs), maxWritesPerCommit-len(writes))
-	writes = append(writes, r.pendingDocs[:r.docsInFlight]...)
-	r.instancesInFlight = map[string]instanceWrite{}
-	for id, w := range r.pendingInstances {
+	wr.docsInFlight = min(len(wr.pendingDocs), maxWritesPerCommit-len(writes))
+	writes = append(writes, wr.pendingDocs[:wr.docsInFlight]...)
+	wr.instancesInFlight = map[string]instanceWrite{}
+	for id, w := range wr.pendingInstances {
 		if len(writes) == maxWritesPerCommit {
 			break
 		}
-		writes, r.instancesInFlight[id] = append(writes, w.toStoreWrite(id)), w
+		writes, wr.instancesInFlight[id] = append(writes, w.toStoreWrite(id)), w
 	}
 	return writes
 }
 
 // finishBatch dequeues the in-flight writes if they were committed, and reports whether any remain.
-func (r *Writer) finishBatch(committed bool) (morePending bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (wr *Writer) finishBatch(committed bool) (morePending bool) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
 	if committed {
-		rewrite := r.pendingRecords[:0:0]
-		for _, w := range r.pendingRecords[:r.recordsInFlight] {
-			r.addToIndex(w.Record)
+		rewrite := wr.pendingRecords[:0:0]
+		for _, w := range wr.pendingRecords[:wr.recordsInFlight] {
+			wr.addToIndex(w.Record)
 			if w.StoredLate != w.writtenAsLate {
 				rewrite = append(rewrite, w)
 			}
 		}
-		r.pendingRecords = append(rewrite, r.pendingRecords[r.recordsInFlight:]...)
-		r.pendingDocs = r.pendingDocs[r.docsInFlight:]
-		for id, w := range r.instancesInFlight {
-			if r.pendingInstances[id] == w { // unchanged during the commit
-				delete(r.pendingInstances, id)
+		wr.pendingRecords = append(rewrite, wr.pendingRecords[wr.recordsInFlight:]...)
+		wr.pendingDocs = wr.pendingDocs[wr.docsInFlight:]
+		for id, w := range wr.instancesInFlight {
+			if wr.pendingInstances[id] == w { // unchanged during the commit
+				delete(wr.pendingInstances, id)
 			}
 		}
 	}
-	r.recordsInFlight, r.docsInFlight = 0, 0
-	left := len(r.pendingRecords) + len(r.pendingInstances) + len(r.pendingDocs)
+	wr.recordsInFlight, wr.docsInFlight = 0, 0
+	left := len(wr.pendingRecords) + len(wr.pendingInstances) + len(wr.pendingDocs)
 	if left == 0 && committed {
 		select {
-		case <-r.written: // already closed
+		case <-wr.written: // already closed
 		default:
-			close(r.written)
+			close(wr.written)
 		}
 	}
 	return left > 0
 }
 
-func (r *Writer) servicesWithRecords() []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.storedRecords))
+func (wr *Writer) servicesWithRecords() []string {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return slices.Collect(maps.Keys(wr.storedRecords))
 }
 
 // Counts returns how many health changes took effect before being stored, and how many were lost.
-func (r *Writer) Counts() (late, dropped uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.lateCount, r.dropped
+func (wr *Writer) Counts() (late, dropped uint64) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return wr.lateCount, wr.dropped
 }
 
 // StageWrite adds an arbitrary store write to the next batch.
-func (r *Writer) StageWrite(w store.Write) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.pendingDocs, r.needsCommit = append(r.pendingDocs, w), true
-	if excess := len(r.pendingDocs) - maxPendingDocs; excess > 0 && r.docsInFlight == 0 {
-		r.pendingDocs = slices.Delete(r.pendingDocs, 0, excess)
+func (wr *Writer) StageWrite(w store.Write) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	wr.pendingDocs, wr.needsCommit = append(wr.pendingDocs, w), true
+	if excess := len(wr.pendingDocs) - maxPendingDocs; excess > 0 && wr.docsInFlight == 0 {
+		wr.pendingDocs = slices.Delete(wr.pendingDocs, 0, excess)
 	}
 }
 
@@ -294,28 +294,28 @@ func withoutTransientFields(x registry.Instance) registry.Instance {
 }
 
 // StageInstance adds an instance to the next batch if it differs from the stored one.
-func (r *Writer) StageInstance(x registry.Instance) {
+func (wr *Writer) StageInstance(x registry.Instance) {
 	x = withoutTransientFields(x)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if old, known := r.instances[x.ID]; known && old == x {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	if old, known := wr.instances[x.ID]; known && old == x {
 		return
 	}
-	r.instances[x.ID], r.pendingInstances[x.ID], r.needsCommit = x, instanceWrite{instance: x}, true
+	wr.instances[x.ID], wr.pendingInstances[x.ID], wr.needsCommit = x, instanceWrite{instance: x}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
-func (r *Writer) StageDelete(id string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	delete(r.instances, id)
-	r.pendingInstances[id], r.needsCommit = instanceWrite{deleted: true}, true
+func (wr *Writer) StageDelete(id string) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	delete(wr.instances, id)
+	wr.pendingInstances[id], wr.needsCommit = instanceWrite{deleted: true}, true
 }
 
 // archivable returns a service's records that exceed the count or age limit. It excludes each
 // registered instance's last record, from which a new leader resumes.
-func (r *Writer) archivable(service string, nowTick int64, registered func(id string) bool) (excess []recordRef) {
-	list := r.recordRefs(service)
+func (wr *Writer) archivable(service string, nowTick int64, registered func(id string) bool) (excess []recordRef) {
+	list := wr.recordRefs(service)
 	last := map[string]string{} // record name by instance ID
 	for _, e := range list {
 		last[e.instance] = e.key.Name
@@ -337,34 +337,34 @@ func (r *Writer) archivable(service string, nowTick int64, registered func(id st
 }
 
 // recordRefs lists a service's stored records, oldest first.
-func (r *Writer) recordRefs(service string) []recordRef {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return append([]recordRef(nil), r.storedRecords[service]...)
+func (wr *Writer) recordRefs(service string) []recordRef {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	return append([]recordRef(nil), wr.storedRecords[service]...)
 }
 
-func (r *Writer) removeFromIndex(deleted []recordRef) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (wr *Writer) removeFromIndex(deleted []recordRef) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
 	gone := map[string]bool{} // by record name
 	for _, e := range deleted {
 		gone[e.key.Name] = true
 	}
-	for name, list := range r.storedRecords {
-		r.storedRecords[name] = slices.DeleteFunc(list, func(e recordRef) bool { return gone[e.key.Name] })
-		maps.DeleteFunc(r.lastChanges[name], func(_ string, x lastChange) bool { return gone[x.recordName] })
-		if len(r.storedRecords[name]) == 0 {
-			delete(r.storedRecords, name)
-			delete(r.lastChanges, name)
+	for name, list := range wr.storedRecords {
+		wr.storedRecords[name] = slices.DeleteFunc(list, func(e recordRef) bool { return gone[e.key.Name] })
+		maps.DeleteFunc(wr.lastChanges[name], func(_ string, x lastChange) bool { return gone[x.recordName] })
+		if len(wr.storedRecords[name]) == 0 {
+			delete(wr.storedRecords, name)
+			delete(wr.lastChanges, name)
 		}
 	}
 }
 
 // StoredCount returns the number of verdict changes in the store.
-func (r *Writer) StoredCount() (n int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, list := range r.storedRecords {
+func (wr *Writer) StoredCount() (n int) {
+	wr.mu.Lock()
+	defer wr.mu.Unlock()
+	for _, list := range wr.storedRecords {
 		n += len(list)
 	}
 	return n
@@ -372,22 +372,22 @@ func (r *Writer) StoredCount() (n int) {
 
 // CreateInstance stores an instance synchronously. It also reserves the service name, so that no
 // other source can register instances under it. Deleting the last such instance releases the name.
-func (r *Writer) CreateInstance(ctx context.Context, x registry.Instance) error {
-	err := r.names.Create(ctx, newOwnershipRecord(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
+func (wr *Writer) CreateInstance(ctx context.Context, x registry.Instance) error {
+	err := wr.names.Create(ctx, newOwnershipRecord(x), instanceWrite{instance: withoutTransientFields(x)}.toStoreWrite(x.ID))
 	if err != nil {
-		r.StageDelete(x.ID) // it may have been stored despite the error
+		wr.StageDelete(x.ID) // it may have been stored despite the error
 	}
 	return err
 }
 
 // RestoreReservations resumes tracking the service names that earlier leaders reserved for a source.
 // It releases the names under which that source has no instance left.
-func (r *Writer) RestoreReservations(source registry.Source, instances map[string]registry.Instance, reservations []store.Document) {
+func (wr *Writer) RestoreReservations(source registry.Source, instances map[string]registry.Instance, reservations []store.Document) {
 	used := map[string]bool{}
 	for id, x := range instances {
 		if x.Source == source {
 			used[x.Service] = true
-			r.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance, Name: id})
+			wr.names.Track(newOwnershipRecord(x), store.Key{Kind: KindInstance, Name: id})
 		}
 	}
 	for _, d := range reservations {
@@ -395,8 +395,8 @@ func (r *Writer) RestoreReservations(source registry.Source, instances map[strin
 		if !used[d.Name] && json.Unmarshal(d.Body, &owner) == nil && owner.Source == string(source) {
 			// Deleting a placeholder releases the name unless an instance is created first.
 			id := "placeholder." + d.Name
-			r.names.Track(owner, store.Key{Kind: KindInstance, Name: id})
-			r.StageDelete(id)
+			wr.names.Track(owner, store.Key{Kind: KindInstance, Name: id})
+			wr.StageDelete(id)
 		}
 	}
 }
@@ -408,27 +408,27 @@ func newOwnershipRecord(x registry.Instance) ownership.Record {
 
 // Load initializes the Writer from stored documents, skipping corrupt ones. Both results are keyed by
 // instance ID: the latest verdict change, and the instance itself. Load must be called before Run.
-func (r *Writer) Load(transitions, instances []store.Document) (map[string]Record, map[string]registry.Instance) {
+func (wr *Writer) Load(transitions, instances []store.Document) (map[string]Record, map[string]registry.Instance) {
 	last := map[string]Record{}
 	for _, d := range transitions {
 		var x Record
 		if err := json.Unmarshal(d.Body, &x); err != nil {
-			r.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", err)
+			wr.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", err)
 			continue
 		}
-		r.addToIndex(x)
+		wr.addToIndex(x)
 		if last[x.Instance].Tick <= x.Tick {
 			last[x.Instance] = x
 		}
 	}
-	clear(r.instances)
+	clear(wr.instances)
 	for _, d := range instances {
 		var x registry.Instance
 		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.NumericID == 0 {
-			r.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
+			wr.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}
-		r.instances[x.ID] = x
+		wr.instances[x.ID] = x
 	}
-	return last, maps.Clone(r.instances)
+	return last, maps.Clone(wr.instances)
 }

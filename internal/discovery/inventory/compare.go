@@ -110,7 +110,7 @@ func (inv *Inventory) diffAgainstRegistry(sc *scope) (out []Difference) {
 		listed[i.ID] = true
 		want := inv.toRegistryInstance(sc.scopeID, sc.deployed, i)
 		if x, known := inv.reg.Get(i.ID); known {
-			out = append(out, compareFields(want, x)...)
+			out = append(out, differingFields(want, x)...)
 		} else if !i.Gone {
 			out = append(out, newDifference(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
 		}
@@ -134,7 +134,7 @@ func newDifference(inst registry.Instance, kind, sourceValue, registryValue stri
 	return Difference{inst.Source, inst.Scope, inst.Service, inst.ID, kind, sourceValue, registryValue}
 }
 
-func compareFields(reported, registered registry.Instance) (out []Difference) {
+func differingFields(reported, registered registry.Instance) (out []Difference) {
 	for _, f := range []struct{ name, reported, registered string }{
 		{"source", string(reported.Source), string(registered.Source)},
 		{"scope", reported.Scope, registered.Scope},

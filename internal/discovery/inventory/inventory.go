@@ -289,8 +289,8 @@ func (inv *Inventory) OutcomesOnly(service string) bool {
 	})
 }
 
-// ExternalServices returns the sorted revisions of each service that Fairlead does not deploy.
-func (inv *Inventory) ExternalServices() map[string][]string {
+// ExternalServiceRevisions maps each service that Fairlead does not deploy to its sorted revisions.
+func (inv *Inventory) ExternalServiceRevisions() map[string][]string {
 	out := map[string][]string{}
 	for _, s := range inv.sinks {
 		if s.traits.Deployed {

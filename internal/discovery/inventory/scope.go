@@ -46,6 +46,7 @@ type listingSummary struct {
 	unready []source.Instance     // reprocessed every tick, so that Config.OnUnready is called for each
 }
 
+// sameListing reports whether a and b have equal metadata and share one Instances slice in memory.
 func sameListing(a, b source.Listing) bool {
 	x, y := a.Instances, b.Instances
 	return a.Partial == b.Partial && a.Serial == b.Serial && a.ReadinessCurrent == b.ReadinessCurrent &&

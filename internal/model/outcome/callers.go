@@ -54,21 +54,21 @@ type callerLabels struct {
 	invalid uint64 // number of invalid labels
 }
 
-func (o *callerLabels) set(c Caller) {
-	if o.caller == c {
+func (l *callerLabels) set(c Caller) {
+	if l.caller == c {
 		return
 	}
-	*o = callerLabels{caller: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
+	*l = callerLabels{caller: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
 	for k, text := range [NumDimensions]string{c.Zone, c.Revision} {
 		ok := false
-		if o.labels[k], ok = ParseLabel(text); !ok {
-			o.invalid++
+		if l.labels[k], ok = ParseLabel(text); !ok {
+			l.invalid++
 		}
 	}
 }
 
 // hasLabel reports whether the client gave a valid zone or revision name.
-func (o *callerLabels) hasLabel() bool { return o.labels != [NumDimensions]Label{} }
+func (l *callerLabels) hasLabel() bool { return l.labels != [NumDimensions]Label{} }
 
 // CallerOutcomes is one second of an instance's results from callers in one zone or revision.
 type CallerOutcomes struct {

@@ -37,7 +37,7 @@ type ClientFailures struct {
 	Sample
 }
 
-func (s ClientFailures) IsGateway() bool { return strings.HasPrefix(s.Identity, "gateway/") }
+func (f ClientFailures) IsGateway() bool { return strings.HasPrefix(f.Identity, "gateway/") }
 
 // MaxFailureReporters is the most clients whose failures are tracked by name for one instance.
 const MaxFailureReporters = 8
@@ -47,11 +47,11 @@ const MaxFailureReporters = 8
 type FailuresByClient []ClientFailures
 
 // Merge combines two lists, summing each client's counts. It keeps the top [MaxFailureReporters].
-func (ss FailuresByClient) Merge(other FailuresByClient) FailuresByClient {
+func (f FailuresByClient) Merge(other FailuresByClient) FailuresByClient {
 	if len(other) == 0 {
-		return ss
+		return f
 	}
-	out := append(make(FailuresByClient, 0, len(ss)+len(other)), ss...)
+	out := append(make(FailuresByClient, 0, len(f)+len(other)), f...)
 	for _, s := range other {
 		if i := slices.IndexFunc(out, func(o ClientFailures) bool { return o.Identity == s.Identity }); i >= 0 {
 			out[i].Sample = out[i].Plus(s.Sample)
@@ -65,17 +65,17 @@ func (ss FailuresByClient) Merge(other FailuresByClient) FailuresByClient {
 	return out[:min(len(out), MaxFailureReporters)]
 }
 
-// Attribution returns text such as "; failures reported by gateway/a", or "" if ss is empty.
-func (ss FailuresByClient) Attribution() string {
-	if len(ss) == 0 {
+// Attribution returns text such as "; failures reported by gateway/a", or "" if f is empty.
+func (f FailuresByClient) Attribution() string {
+	if len(f) == 0 {
 		return ""
 	}
-	names := make([]string, len(ss))
-	for i, s := range ss {
+	names := make([]string, len(f))
+	for i, s := range f {
 		names[i] = s.Identity
 	}
 	text := "; failures reported by " + strings.Join(names, ", ")
-	if len(ss) == MaxFailureReporters {
+	if len(f) == MaxFailureReporters {
 		text += " and possibly others"
 	}
 	return text

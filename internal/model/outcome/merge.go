@@ -227,23 +227,23 @@ func (m *Merger) Flush() MergedBatch {
 	return out
 }
 
-// labelIndex returns the 1-based index of a zone or revision name in s.Labels, adding it if needed.
-// It returns 0 if the name is empty or s.Labels is full. indexes caches earlier results.
-func (s *MergedBatch) labelIndex(name Label, indexes map[Label]int) int {
+// labelIndex returns the 1-based index of a zone or revision name in b.Labels, adding it if needed.
+// It returns 0 if the name is empty or b.Labels is full. indexes caches earlier results.
+func (b *MergedBatch) labelIndex(name Label, indexes map[Label]int) int {
 	at, known := indexes[name]
-	if !known && name != (Label{}) && len(s.Labels) < MaxBatchLabels {
-		s.Labels = append(s.Labels, name.Value())
-		at = len(s.Labels)
+	if !known && name != (Label{}) && len(b.Labels) < MaxBatchLabels {
+		b.Labels = append(b.Labels, name.Value())
+		at = len(b.Labels)
 		indexes[name] = at
 	}
 	return at
 }
 
 // encodeBreakdown converts request results per caller zone or revision to their wire form, in which
-// each name is an index into s.Labels.
-func (s *MergedBatch) encodeBreakdown(breakdown Breakdown, indexes map[Label]int) (out []Subtotal) {
+// each name is an index into b.Labels.
+func (b *MergedBatch) encodeBreakdown(breakdown Breakdown, indexes map[Label]int) (out []Subtotal) {
 	for _, p := range breakdown {
-		out = append(out, Subtotal{s.labelIndex(p.Caller, indexes), p.Outcomes})
+		out = append(out, Subtotal{b.labelIndex(p.Caller, indexes), p.Outcomes})
 	}
 	return out
 }

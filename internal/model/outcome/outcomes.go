@@ -36,9 +36,9 @@ func (s ClientSet) With(hash uint64) ClientSet { return s | 1<<(hash%64) }
 // Count estimates the size of the set. Hash collisions make it too low for large sets.
 func (s ClientSet) Count() int { return bits.OnesCount64(uint64(s)) }
 
-// Sample returns only the request and failure counts of x.
-func (x Outcomes) Sample() Sample {
-	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.ExpectedMilliFailures}
+// Sample returns only the request and failure counts of o.
+func (o Outcomes) Sample() Sample {
+	return Sample{uint64(o.OK) + uint64(o.Failed), uint64(o.Failed), uint64(o.Compared), o.ExpectedMilliFailures}
 }
 
 // Limits on the request results that one client reports.
@@ -69,25 +69,25 @@ type InstanceCounts struct {
 type Counts struct{ Results, Failed uint64 }
 
 // mostlyFailed reports whether at least half of the results are failures.
-func (f Counts) mostlyFailed() bool { return f.Results > 0 && 2*f.Failed >= f.Results }
+func (c Counts) mostlyFailed() bool { return c.Results > 0 && 2*c.Failed >= c.Results }
 
 // AddOutcomes adds one instance's request and failure counts to the totals.
-func (f *Counts) AddOutcomes(outcomes Outcomes) {
-	f.Results, f.Failed = f.Results+uint64(outcomes.OK+outcomes.Failed), f.Failed+uint64(outcomes.Failed)
+func (c *Counts) AddOutcomes(outcomes Outcomes) {
+	c.Results, c.Failed = c.Results+uint64(outcomes.OK+outcomes.Failed), c.Failed+uint64(outcomes.Failed)
 }
 
-func (f *Counts) Sub(x Counts) { f.Results, f.Failed = f.Results-x.Results, f.Failed-x.Failed }
+func (c *Counts) Sub(x Counts) { c.Results, c.Failed = c.Results-x.Results, c.Failed-x.Failed }
 
-func (f *Counts) Add(x Counts) { f.Results, f.Failed = f.Results+x.Results, f.Failed+x.Failed }
+func (c *Counts) Add(x Counts) { c.Results, c.Failed = c.Results+x.Results, c.Failed+x.Failed }
 
 // Valid reports whether the counts are consistent and plausible.
-func (row *InstanceCounts) Valid() bool {
-	return row.OK <= MaxCount && row.Failed <= MaxCount && row.Refused <= row.Failed && row.Unanswered <= row.Failed
+func (c *InstanceCounts) Valid() bool {
+	return c.OK <= MaxCount && c.Failed <= MaxCount && c.Refused <= c.Failed && c.Unanswered <= c.Failed
 }
 
 // Capped returns the request and failure counts, scaled down to at most [MaxResultsPerClient].
-func (row *InstanceCounts) Capped() (requests, failed uint32) {
-	requests, failed = row.OK+row.Failed, row.Failed
+func (c *InstanceCounts) Capped() (requests, failed uint32) {
+	requests, failed = c.OK+c.Failed, c.Failed
 	if requests > MaxResultsPerClient {
 		failed = (failed*MaxResultsPerClient + requests - 1) / requests // round up so that a rare failure is not lost
 		requests = MaxResultsPerClient

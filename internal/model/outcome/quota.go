@@ -19,13 +19,13 @@ type identityState struct {
 
 // RecordReport notes that stream sent a report in the given tick. shared is true if another stream
 // has recently used the same client identity.
-func (s IdentityTracker) RecordReport(stream *Stream, tick int64) (shared bool) {
-	x := s[stream.hash]
+func (t IdentityTracker) RecordReport(stream *Stream, tick int64) (shared bool) {
+	x := t[stream.hash]
 	if x.stream != nil && x.stream != stream && tick-x.reportedAt <= 1 {
 		x.sharedAt = tick
 	}
 	x.stream, x.reportedAt = stream, tick
-	s[stream.hash] = x
+	t[stream.hash] = x
 	return x.sharedAt != 0 && tick-x.sharedAt <= 1
 }
 
@@ -33,9 +33,9 @@ func (s IdentityTracker) RecordReport(stream *Stream, tick int64) (shared bool) 
 const expiryInterval = 64
 
 // Expire forgets identities that have stopped reporting. It acts once every expiryInterval ticks.
-func (s IdentityTracker) Expire(tick int64) {
+func (t IdentityTracker) Expire(tick int64) {
 	if tick%expiryInterval == 0 {
-		maps.DeleteFunc(s, func(_ uint64, x identityState) bool { return tick-x.reportedAt > 1 })
+		maps.DeleteFunc(t, func(_ uint64, x identityState) bool { return tick-x.reportedAt > 1 })
 	}
 }
 
@@ -56,10 +56,10 @@ type quotaUsage struct {
 
 // Scale reduces the request counts of one report to fit the sender's quota, which is about
 // [MaxResultsPerClient] per second. Rounding remainders carry over to the sender's next report.
-func (v *Quota) Scale(x Outcomes, tick int64) Outcomes {
-	v.advanceTo(tick)
+func (q *Quota) Scale(x Outcomes, tick int64) Outcomes {
+	q.advanceTo(tick)
 	n := x.OK + x.Failed
-	u := &v.usage[bits.TrailingZeros64(uint64(x.Reporters))]
+	u := &q.usage[bits.TrailingZeros64(uint64(x.Reporters))]
 	u.cur = uint16(min(uint32(u.cur)+n, math.MaxUint16))
 	part := MaxResultsPerClient << 16 / max(uint32(u.prev), uint32(u.cur), MaxResultsPerClient)
 	ok, failed := uint32(u.okRemainder)+x.OK*part, uint32(u.failedRemainder)+x.Failed*part
@@ -79,17 +79,17 @@ func (v *Quota) Scale(x Outcomes, tick int64) Outcomes {
 }
 
 // advanceTo starts counting usage for a new tick, and remembers the usage of the tick before it.
-func (v *Quota) advanceTo(tick int64) {
-	if v.tick == tick {
+func (q *Quota) advanceTo(tick int64) {
+	if q.tick == tick {
 		return
 	}
-	consecutive := tick == v.tick+1
-	for i := range v.usage {
-		x := &v.usage[i]
+	consecutive := tick == q.tick+1
+	for i := range q.usage {
+		x := &q.usage[i]
 		if x.prev = x.cur; !consecutive {
 			x.prev = 0
 		}
 		x.cur, x.refusalCounted = 0, false
 	}
-	v.tick = tick
+	q.tick = tick
 }

@@ -125,7 +125,8 @@ func (r *Recorder) Record(timeToFirstByte, duration time.Duration) {
 	r.latency.Load()[i].Add(1)
 }
 
-// Flush returns the recorded timings and resets them.
+// Flush returns the summed duration of all recorded requests and a histogram of their times to first
+// byte. It resets both.
 func (r *Recorder) Flush() (busyMicros uint64, latency Histogram) {
 	if counts := r.latency.Load(); counts != nil {
 		for i := range counts {

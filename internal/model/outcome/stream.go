@@ -10,7 +10,7 @@ type Stream struct {
 }
 
 // SetCaller sets the reporter's zone and revision for subsequent batches.
-func (t *Stream) SetCaller(c Caller) { t.caller.set(c) }
+func (s *Stream) SetCaller(c Caller) { s.caller.set(c) }
 
 // NewStream returns the state for a new connection with the given identity.
 func NewStream(identity string) *Stream {
@@ -19,22 +19,22 @@ func NewStream(identity string) *Stream {
 
 // Admit reports whether to accept a batch of request results. It rejects batches that are too large,
 // repeated or too frequent. For a rejected batch, it adds batchSize to discarded[reason].
-func (t *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map[DiscardReason]uint64) bool {
+func (s *Stream) Admit(sequence uint64, batchSize int, tick int64, discarded map[DiscardReason]uint64) bool {
 	switch {
 	case batchSize > MaxBatchInstances:
 		discarded[TooLarge] += uint64(batchSize)
 		return false
-	case sequence <= t.lastSequence:
+	case sequence <= s.lastSequence:
 		discarded[Repeated] += uint64(batchSize)
 		return false
 	}
-	t.lastSequence = sequence
-	if !t.limiter.allow(tick) {
+	s.lastSequence = sequence
+	if !s.limiter.allow(tick) {
 		discarded[TooMany] += uint64(batchSize)
 		return false
 	}
-	if t.caller.invalid > 0 { // an invalid zone or revision name is counted, but rejects nothing
-		discarded[Misnamed] += t.caller.invalid
+	if s.caller.invalid > 0 { // an invalid zone or revision name is counted, but rejects nothing
+		discarded[Misnamed] += s.caller.invalid
 	}
 	return true
 }
@@ -71,8 +71,8 @@ func stableHash(text string) uint64 {
 // CompareWithPeers converts a client's request counts for one instance to Outcomes. It fills in how
 // many failures to expect, given the client's failure rate at other instances. serviceTotal counts
 // the client's requests to all instances, during the same second as these requests.
-func (t *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, connRefused bool) (x Outcomes) {
-	reporter := t.hash
+func (s *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, connRefused bool) (x Outcomes) {
+	reporter := s.hash
 	x.OK, x.Failed, x.Reporters = requests-failed, failed, x.Reporters.With(reporter)
 	if connRefused {
 		x.Refused = x.Refused.With(reporter)
@@ -95,22 +95,22 @@ func (t *Stream) CompareWithPeers(serviceTotal Counts, requests, failed uint32, 
 // Record adds the client's results for one instance to either healthyTotal or failingTotals.
 // serviceTotal counts the client's requests to all instances. If at least half of those failed, the
 // results go to failingTotals, under the client's zone and revision, which may be at fault.
-func (t *Stream) Record(healthyTotal *Outcomes, failingTotals *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
+func (s *Stream) Record(healthyTotal *Outcomes, failingTotals *[NumDimensions]Breakdown, serviceTotal Counts, results Outcomes) {
 	if results.Failed > 0 {
-		results.TopFailingClients = FailuresByClient{{Identity: t.identity, Sample: results.Sample()}}
+		results.TopFailingClients = FailuresByClient{{Identity: s.identity, Sample: results.Sample()}}
 	}
-	if !t.caller.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
+	if !s.caller.hasLabel() || !serviceTotal.mostlyFailed() { // unlabeled clients cannot be grouped
 		Accumulate(healthyTotal, results)
 		return
 	}
 	for k := range NumDimensions {
-		failingTotals[k].Add(t.caller.labels[k], results)
+		failingTotals[k].Add(s.caller.labels[k], results)
 	}
 }
 
 // NewTally returns the client's request totals for a service, labeled with its zone or revision.
-func (t *Stream) NewTally(groupBy Dimension, serviceTotal Counts) Tally {
-	out := Tally{Caller: t.caller.labels[groupBy], Results: serviceTotal.Results, Failed: serviceTotal.Failed, Reporters: ClientSet(0).With(t.hash)}
+func (s *Stream) NewTally(groupBy Dimension, serviceTotal Counts) Tally {
+	out := Tally{Caller: s.caller.labels[groupBy], Results: serviceTotal.Results, Failed: serviceTotal.Failed, Reporters: ClientSet(0).With(s.hash)}
 	if serviceTotal.mostlyFailed() {
 		out.Failing = out.Reporters
 	}

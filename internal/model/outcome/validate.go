@@ -5,20 +5,20 @@ const MaxRelayBatchInstances = 100_000
 
 // SumsTo reports whether the request counts, split by zone and split by revision, both add up to
 // total. It returns true if the counts are not split at all.
-func (split *Partition) SumsTo(total *Outcomes) bool {
-	if len(split.Zones)+len(split.Revisions) == 0 {
+func (pt *Partition) SumsTo(total *Outcomes) bool {
+	if len(pt.Zones)+len(pt.Revisions) == 0 {
 		return true
 	}
-	return split.subtotalsSumTo(total, split.Zones) && split.subtotalsSumTo(total, split.Revisions)
+	return pt.subtotalsSumTo(total, pt.Zones) && pt.subtotalsSumTo(total, pt.Revisions)
 }
 
-// subtotalsSumTo reports whether the request counts are valid and add up: split.Healthy plus all
-// subtotals must equal total. subtotals is either split.Zones or split.Revisions.
-func (split *Partition) subtotalsSumTo(total *Outcomes, subtotals []Subtotal) bool {
-	if len(subtotals) == 0 || len(subtotals) > MaxLabels+1 || !validClientCounts(&split.Healthy) {
+// subtotalsSumTo reports whether the request counts are valid and add up: pt.Healthy plus all
+// subtotals must equal total. subtotals is either pt.Zones or pt.Revisions.
+func (pt *Partition) subtotalsSumTo(total *Outcomes, subtotals []Subtotal) bool {
+	if len(subtotals) == 0 || len(subtotals) > MaxLabels+1 || !validClientCounts(&pt.Healthy) {
 		return false
 	}
-	sum := split.Healthy
+	sum := pt.Healthy
 	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.ExpectedMilliFailures, total.ExpectedMilliFailures+1)
 	for _, p := range subtotals {
 		if !validClientCounts(&p.Outcomes) {

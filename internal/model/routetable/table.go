@@ -129,45 +129,45 @@ func newEditor(base *Table) *tableEditor {
 }
 
 // mutableShard returns the entries of shard i, copying them on first use.
-func (b *tableEditor) mutableShard(i int) map[string]*entry {
-	if !b.owned[i] {
-		b.owned[i] = true
-		entries := maps.Clone(b.t.shards[i].entriesOrNil())
+func (te *tableEditor) mutableShard(i int) map[string]*entry {
+	if !te.owned[i] {
+		te.owned[i] = true
+		entries := maps.Clone(te.t.shards[i].entriesOrNil())
 		if entries == nil {
 			entries = map[string]*entry{}
 		}
-		b.t.shards[i] = &shard{entries: entries}
+		te.t.shards[i] = &shard{entries: entries}
 	}
-	return b.t.shards[i].entries
+	return te.t.shards[i].entries
 }
 
-func (b *tableEditor) put(e *entry) {
+func (te *tableEditor) put(e *entry) {
 	i := shardOf(e.route.Service)
-	old := b.t.shards[i].get(e.route.Service)
+	old := te.t.shards[i].get(e.route.Service)
 	if old != nil && old.digest == e.digest {
 		return
 	}
-	b.mutableShard(i)[e.route.Service] = e
-	b.t.Digest = b.t.Digest.Add(e.digest)
+	te.mutableShard(i)[e.route.Service] = e
+	te.t.Digest = te.t.Digest.Add(e.digest)
 	if old == nil {
-		b.t.count++
+		te.t.count++
 		return
 	}
-	b.t.Digest = b.t.Digest.Sub(old.digest)
+	te.t.Digest = te.t.Digest.Sub(old.digest)
 }
 
-func (b *tableEditor) drop(service string) {
+func (te *tableEditor) drop(service string) {
 	i := shardOf(service)
-	old := b.t.shards[i].get(service)
+	old := te.t.shards[i].get(service)
 	if old == nil {
 		return
 	}
-	delete(b.mutableShard(i), service)
-	b.t.Digest = b.t.Digest.Sub(old.digest)
-	b.t.count--
+	delete(te.mutableShard(i), service)
+	te.t.Digest = te.t.Digest.Sub(old.digest)
+	te.t.count--
 }
 
-func (b *tableEditor) build(v view.Version, e view.Epoch) *Table {
-	b.t.Version, b.t.Epoch = v, e
-	return &b.t
+func (te *tableEditor) build(v view.Version, e view.Epoch) *Table {
+	te.t.Version, te.t.Epoch = v, e
+	return &te.t
 }

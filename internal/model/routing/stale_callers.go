@@ -42,34 +42,34 @@ type StaleCallers struct {
 }
 
 // Empty reports whether it is known that no client can still send requests to the instance.
-func (p StaleCallers) Empty() bool { return p.Reason == "" && p.Callers == 0 }
+func (c StaleCallers) Empty() bool { return c.Reason == "" && c.Callers == 0 }
 
 // Add counts n more callers. If Names is not full, it appends name() to describe them.
-func (p *StaleCallers) Add(n int, name func() string) {
+func (c *StaleCallers) Add(n int, name func() string) {
 	if n <= 0 {
 		return
 	}
-	if p.Callers += n; len(p.Names) < MaxCallerNames {
-		p.Names = append(p.Names, name())
+	if c.Callers += n; len(c.Names) < MaxCallerNames {
+		c.Names = append(c.Names, name())
 	}
 }
 
 // Text returns a summary such as "3 callers (service/payments, 2 at relay/r1)".
-func (p StaleCallers) Text() string {
+func (c StaleCallers) Text() string {
 	switch {
-	case p.Reason != "":
-		return p.Reason
-	case p.Callers == 0:
+	case c.Reason != "":
+		return c.Reason
+	case c.Callers == 0:
 		return "no callers"
 	}
-	names := strings.Join(p.Names, ", ")
-	if len(p.Names) == MaxCallerNames && p.Callers > MaxCallerNames {
+	names := strings.Join(c.Names, ", ")
+	if len(c.Names) == MaxCallerNames && c.Callers > MaxCallerNames {
 		names += ", …"
 	}
-	if p.Callers == 1 {
+	if c.Callers == 1 {
 		return "1 caller (" + names + ")"
 	}
-	return fmt.Sprintf("%d callers (%s)", p.Callers, names)
+	return fmt.Sprintf("%d callers (%s)", c.Callers, names)
 }
 
 // PublishedView is a view and the time of its publication, on the publisher's monotonic clock.

@@ -216,7 +216,7 @@ type Status struct {
 	Service string
 	// Published is the latest version of the service's endpoint list, or zero.
 	Published view.Version
-	Routers   []Router
+	Routers   []Router // gateways and calling applications
 	// Callers counts all connected callers, and Omitted those not listed in Routers.
 	Callers, Omitted int
 	// UnreachableRelays lists the relays that did not report their subscribers.

@@ -85,16 +85,17 @@ func (p *Pacer) OverloadCount() uint64 { return p.overloadCount }
 
 // DeferredChanges tracks the services whose non-urgent view changes are waiting to be published.
 type DeferredChanges struct {
-	pendingSince map[string]time.Duration // time of the oldest pending change, keyed by service
+	pendingSince map[string]time.Duration // uptime at the oldest pending change, keyed by service
 }
 
-// Add records a pending change for service, unless it already has one.
-func (d *DeferredChanges) Add(service string, now time.Duration) {
+// Add notes that service has a view change waiting to be published. If one is already waiting, the
+// earlier timestamp is kept.
+func (d *DeferredChanges) Add(service string, uptime time.Duration) {
 	if d.pendingSince == nil {
 		d.pendingSince = map[string]time.Duration{}
 	}
 	if _, ok := d.pendingSince[service]; !ok {
-		d.pendingSince[service] = now
+		d.pendingSince[service] = uptime
 	}
 }
 
@@ -103,16 +104,16 @@ func (d *DeferredChanges) Done(service string) { delete(d.pendingSince, service)
 
 // Due reports whether the service's pending changes must be published now to avoid waiting longer
 // than window. Call it once per tick.
-func (d *DeferredChanges) Due(service string, now, window time.Duration) bool {
+func (d *DeferredChanges) Due(service string, uptime, window time.Duration) bool {
 	since, pending := d.pendingSince[service]
 	if !pending {
-		since = now
+		since = uptime
 	}
 	maxWait := window
 	if window > MinBatchWindow { // spread the deadlines, so that services do not all publish at once
 		maxWait = window/2 + time.Duration(float64(window/2)*jitter(service))
 	}
-	return now-since > maxWait-MinBatchWindow-MinBatchWindow/10 // the next tick would be too late
+	return uptime-since > maxWait-MinBatchWindow-MinBatchWindow/10 // the next tick would be too late
 }
 
 // jitter hashes a service name to [0,1).
@@ -128,9 +129,9 @@ func (d *DeferredChanges) Services() []string {
 }
 
 // OldestAge returns the age of the oldest pending change, or zero.
-func (d *DeferredChanges) OldestAge(now time.Duration) (age time.Duration) {
+func (d *DeferredChanges) OldestAge(uptime time.Duration) (age time.Duration) {
 	for _, since := range d.pendingSince {
-		age = max(age, now-since)
+		age = max(age, uptime-since)
 	}
 	return age
 }

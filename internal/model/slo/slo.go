@@ -64,12 +64,12 @@ type VersionKey struct{ Epoch, Counter uint64 }
 // VersionKeyOf returns the epoch and counter of v.
 func VersionKeyOf(v view.Version) VersionKey { return VersionKey{v.Epoch, v.Counter} }
 
-// Before reports whether n is an older version than m.
-func (n VersionKey) Before(m VersionKey) bool {
-	return n.Epoch < m.Epoch || n.Epoch == m.Epoch && n.Counter < m.Counter
+// Before reports whether k is an older version than m.
+func (k VersionKey) Before(m VersionKey) bool {
+	return k.Epoch < m.Epoch || k.Epoch == m.Epoch && k.Counter < m.Counter
 }
 
 // Compare orders versions by epoch and then by counter. It returns -1, 0 or +1.
-func (n VersionKey) Compare(m VersionKey) int {
-	return cmp.Or(cmp.Compare(n.Epoch, m.Epoch), cmp.Compare(n.Counter, m.Counter))
+func (k VersionKey) Compare(m VersionKey) int {
+	return cmp.Or(cmp.Compare(k.Epoch, m.Epoch), cmp.Compare(k.Counter, m.Counter))
 }

@@ -45,18 +45,18 @@ type publication struct {
 type ackCounts struct{ total, inTime [len(objectives)]int }
 
 // RecordPublication starts tracking the acknowledgements of a newly published view version.
-func (t *Tracker) RecordPublication(version VersionKey, kind viewdiff.ChangeKind, expectedAcks int, now time.Duration) {
+func (t *Tracker) RecordPublication(version VersionKey, kind viewdiff.ChangeKind, expectedAcks int, uptime time.Duration) {
 	if len(t.publications) >= MaxPublications {
-		t.finalize(&t.publications[0], now)
+		t.finalize(&t.publications[0], uptime)
 		t.publications = slices.Delete(t.publications, 0, 1)
 	}
-	t.publications = append(t.publications, publication{version: version, publishedAt: now, kind: kind, expected: expectedAcks})
+	t.publications = append(t.publications, publication{version: version, publishedAt: uptime, kind: kind, expected: expectedAcks})
 }
 
 // Acknowledge records that clientCount clients acknowledged the versions in (oldVersion, newVersion].
-func (t *Tracker) Acknowledge(oldVersion, newVersion VersionKey, clientCount int, now time.Duration) {
+func (t *Tracker) Acknowledge(oldVersion, newVersion VersionKey, clientCount int, uptime time.Duration) {
 	for i := t.indexAfter(oldVersion); i < len(t.publications) && !newVersion.Before(t.publications[i].version); i++ {
-		t.publications[i].acknowledge(clientCount, now, &t.Latency)
+		t.publications[i].acknowledge(clientCount, uptime, &t.Latency)
 	}
 }
 
@@ -76,13 +76,13 @@ func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, dep
 }
 
 // acknowledge records clientCount acknowledgements and adds their delay to the latency histograms.
-func (p *publication) acknowledge(clientCount int, now time.Duration, latency *[numKinds]Histogram) {
+func (p *publication) acknowledge(clientCount int, uptime time.Duration, latency *[numKinds]Histogram) {
 	clientCount = min(clientCount, p.expected-p.acked)
 	if clientCount <= 0 {
 		return
 	}
 	p.acked += clientCount
-	took := now - p.publishedAt
+	took := uptime - p.publishedAt
 	for _, k := range Kinds() {
 		if k.matches(p.kind) {
 			latency[k].Add(took, uint64(clientCount))
@@ -147,12 +147,12 @@ type Compliance struct {
 }
 
 // Missed reports whether the objective was violated.
-func (s Compliance) Missed() bool { return float64(s.InTime) < s.Fraction*float64(s.Total) }
+func (c Compliance) Missed() bool { return float64(c.InTime) < c.Fraction*float64(c.Total) }
 
 // Evaluate returns, for each latency objective, how many recent acknowledgements met its deadline.
-func (t *Tracker) Evaluate(now time.Duration) []Compliance {
-	if now-t.windowStart >= EvaluationWindow {
-		t.windowTotals[1], t.windowTotals[0], t.windowStart = t.windowTotals[0], ackCounts{}, now
+func (t *Tracker) Evaluate(uptime time.Duration) []Compliance {
+	if uptime-t.windowStart >= EvaluationWindow {
+		t.windowTotals[1], t.windowTotals[0], t.windowStart = t.windowTotals[0], ackCounts{}, uptime
 	}
 	live := ackCounts{}
 	for i := range t.publications {
@@ -160,11 +160,11 @@ func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 		if p.finalized {
 			continue
 		}
-		if p.acked == p.expected || now-p.publishedAt > maxDeadline {
-			t.finalize(p, now)
+		if p.acked == p.expected || uptime-p.publishedAt > maxDeadline {
+			t.finalize(p, uptime)
 			continue
 		}
-		live.add(p, now)
+		live.add(p, uptime)
 	}
 	out := make([]Compliance, len(objectives))
 	for i, objective := range objectives {
@@ -177,24 +177,24 @@ func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 var maxDeadline = slices.MaxFunc(objectives[:], func(a, b Objective) int { return cmp.Compare(a.Within, b.Within) }).Within
 
 // finalize adds p's acknowledgement counts to the current period's totals, unless it already has.
-func (t *Tracker) finalize(p *publication, now time.Duration) {
+func (t *Tracker) finalize(p *publication, uptime time.Duration) {
 	if !p.finalized {
 		p.finalized = true
-		t.windowTotals[0].add(p, now)
+		t.windowTotals[0].add(p, uptime)
 	}
 }
 
 // add counts the acknowledgements of one published view version toward each objective that applies. A
 // missing acknowledgement counts as late once the objective's deadline has passed.
-func (s *ackCounts) add(p *publication, now time.Duration) {
+func (c *ackCounts) add(p *publication, uptime time.Duration) {
 	for i, objective := range objectives {
 		if !objective.Kind.matches(p.kind) {
 			continue
 		}
-		if s.inTime[i] += p.inTime[i]; now-p.publishedAt > objective.Within {
-			s.total[i] += p.expected
+		if c.inTime[i] += p.inTime[i]; uptime-p.publishedAt > objective.Within {
+			c.total[i] += p.expected
 		} else {
-			s.total[i] += p.acked
+			c.total[i] += p.acked
 		}
 	}
 }

@@ -64,6 +64,7 @@ func (c Consumer) withDefaults() *Consumer {
 	return &c
 }
 
+// attachLocked adds a consumer and sends it the current epoch and each service's latest view.
 func (w *Watch) attachLocked(c *Consumer) {
 	w.consumers = append(w.consumers, c)
 	if !w.epoch.IsZero() {
@@ -85,7 +86,7 @@ func (w *Watch) BeginTerm(e view.Epoch) {
 	w.epoch = e
 	for service, u := range w.latest {
 		if u.view.Epoch.Incarnation != e.Incarnation {
-			w.forgetLocked(service)
+			w.dropViewLocked(service)
 		}
 	}
 	for _, c := range w.consumers {
@@ -149,11 +150,11 @@ func (w *Watch) Forget(service string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.latest[service].view != nil {
-		w.forgetLocked(service)
+		w.dropViewLocked(service)
 	}
 }
 
-func (w *Watch) forgetLocked(service string) {
+func (w *Watch) dropViewLocked(service string) {
 	delete(w.latest, service)
 	for _, c := range w.consumers {
 		c.Forget(service)

@@ -44,23 +44,23 @@ func (c *Credential) Verifier(now time.Time) Verifier {
 }
 
 // Parse decodes and validates the contents of a credential's files. Errors wrap ErrInvalid.
-func (l FileNames) Parse(f Files) (*Credential, error) {
+func (n FileNames) Parse(f Files) (*Credential, error) {
 	key, err := ParseKey(f.Key)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, l.Key, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Key, err)
 	}
 	chain, err := ParseCerts(f.Cert)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, l.Cert, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Cert, err)
 	}
 	c := &Credential{Key: key, Leaf: chain[0], Bundle: chain[1:], files: f}
-	if l.Bundle != "" {
+	if n.Bundle != "" {
 		if c.Bundle, err = ParseCerts(f.Bundle); err != nil {
-			return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, l.Bundle, err)
+			return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Bundle, err)
 		}
 	}
 	if !key.Matches(c.Leaf) {
-		return nil, fmt.Errorf("%w: %s was issued for a different key", errMismatch, l.Cert)
+		return nil, fmt.Errorf("%w: %s was issued for a different key", errMismatch, n.Cert)
 	}
 	for _, root := range c.Bundle {
 		if !root.IsCA { // a leaf among the roots would verify itself

@@ -40,14 +40,14 @@ type Files struct {
 type Owner struct{ UID, GID int }
 
 // Read loads and validates the credential in dir. A missing file is reported as ErrNotFound.
-func (l FileNames) Read(dir string) (*Credential, error) {
+func (n FileNames) Read(dir string) (*Credential, error) {
 	var parts [3][]byte
-	for i, name := range []string{l.Key, l.Cert, l.Bundle} {
+	for i, name := range []string{n.Key, n.Cert, n.Bundle} {
 		if name == "" {
 			continue
 		}
 		read := ReadPrivate
-		if l.publicCerts && name != l.Key {
+		if n.publicCerts && name != n.Key {
 			read = os.ReadFile
 		}
 		content, err := read(filepath.Join(dir, name))
@@ -59,7 +59,7 @@ func (l FileNames) Read(dir string) (*Credential, error) {
 		}
 		parts[i] = content
 	}
-	return l.Parse(Files{Key: parts[0], Cert: parts[1], Bundle: parts[2]})
+	return n.Parse(Files{Key: parts[0], Cert: parts[1], Bundle: parts[2]})
 }
 
 // ReadPrivate reads a file, and fails if users other than its owner have access to it.
@@ -77,12 +77,12 @@ func ReadPrivate(path string) ([]byte, error) {
 
 // Write validates f and stores it in dir, which is created if necessary. Each file is replaced
 // atomically, and the certificate is written last.
-func (l FileNames) Write(dir string, f Files) error {
+func (n FileNames) Write(dir string, f Files) error {
 	mode := fs.FileMode(0o700)
 	if f.Owner != nil {
 		mode = 0o711 // the owner of the files does not own the directory
 	}
-	_, err := l.Parse(f)
+	_, err := n.Parse(f)
 	if err == nil {
 		err = os.MkdirAll(dir, mode)
 	}
@@ -90,7 +90,7 @@ func (l FileNames) Write(dir string, f Files) error {
 		return fmt.Errorf("cannot write the identity to %s: %w", dir, err)
 	}
 	contents := [][]byte{[]byte("renewed by the host\n"), f.Key, f.Bundle, f.Cert}
-	for i, name := range []string{FileManaged, l.Key, l.Bundle, l.Cert} {
+	for i, name := range []string{FileManaged, n.Key, n.Bundle, n.Cert} {
 		if name == "" || name == FileManaged && !f.Managed {
 			continue
 		}

@@ -218,10 +218,10 @@ func (k *Keystore) validateCredentialLocked(c *credential.Credential) error {
 	case k.current != nil && k.current.ID() != c.ID():
 		return fmt.Errorf("%w: got %s, but the keystore belongs to %s: use another directory", credential.ErrWrongRole, id, k.current.ID())
 	}
-	return checkValidity(c.Leaf, k.now())
+	return checkValidityPeriod(c.Leaf, k.now())
 }
 
-func checkValidity(cert *x509.Certificate, now time.Time) error {
+func checkValidityPeriod(cert *x509.Certificate, now time.Time) error {
 	if now.Before(cert.NotBefore) || now.After(cert.NotAfter) {
 		return &credential.ClockError{Cert: cert, Now: now}
 	}

@@ -38,7 +38,7 @@ func WriteOperatorCredential(ca *CA, dir, name string) error {
 func OperatorTLS(dir string) (*tls.Config, error) {
 	c, err := operatorFileNames.Read(dir)
 	if err == nil {
-		err = checkValidity(c.Leaf, time.Now())
+		err = checkValidityPeriod(c.Leaf, time.Now())
 	} else if errors.Is(err, credential.ErrNotFound) {
 		err = fmt.Errorf("%w: copy it from the control plane's data directory, or start the control plane to create it", err)
 	}

@@ -48,7 +48,8 @@ func (t *Term) WaitIndexed(ctx context.Context, sequence uint64) error {
 	return t.cache.Wait(ctx, sequence)
 }
 
-// Epoch returns the term's current epoch.
+// Epoch returns the term's current epoch. It changes only through [Term.RaiseEpoch], which is used
+// after the store is restored from a backup.
 func (t *Term) Epoch() view.Epoch {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -19,14 +19,14 @@ type Recorder struct {
 }
 
 // Count returns the number of recovered panics.
-func (p *Recorder) Count() uint64 { return p.count.Load() }
+func (r *Recorder) Count() uint64 { return r.count.Load() }
 
 // Catch runs f and reports whether it panicked. name labels the recorded panic.
-func (p *Recorder) Catch(name string, f func()) (caught bool) {
+func (r *Recorder) Catch(name string, f func()) (caught bool) {
 	defer func() {
 		if x := recover(); x != nil {
-			p.count.Add(1)
-			p.last.Store(fmt.Sprintf("%s: %v\n%s", name, x, debug.Stack()))
+			r.count.Add(1)
+			r.last.Store(fmt.Sprintf("%s: %v\n%s", name, x, debug.Stack()))
 			caught = true
 		}
 	}()
@@ -35,14 +35,14 @@ func (p *Recorder) Catch(name string, f func()) (caught bool) {
 }
 
 // RunWithRestart runs f, and runs it again after each panic until ctx is done.
-func (p *Recorder) RunWithRestart(ctx context.Context, name string, f func()) {
-	for p.Catch(name, f) && ctx.Err() == nil {
+func (r *Recorder) RunWithRestart(ctx context.Context, name string, f func()) {
+	for r.Catch(name, f) && ctx.Err() == nil {
 		retry.Sleep(ctx, time.Second)
 	}
 }
 
 // Last returns the message and stack of the latest panic, or "" if there was none.
-func (p *Recorder) Last() string {
-	s, _ := p.last.Load().(string)
+func (r *Recorder) Last() string {
+	s, _ := r.last.Load().(string)
 	return s
 }

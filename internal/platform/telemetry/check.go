@@ -18,7 +18,7 @@ type checkResult struct {
 // showing a message in /readyz.
 type Note string
 
-func (r Note) Error() string { return string(r) }
+func (n Note) Error() string { return string(n) }
 
 // readinessCheck is a named readiness check. At most one run is in progress, so hung runs do not accumulate.
 type readinessCheck struct {

@@ -30,12 +30,12 @@ type Splitter struct {
 }
 
 // Split accepts connections on ln and completes their TLS handshakes. It delivers each *tls.Conn to
-// matched if o.Match returns true, and otherwise to others. It closes ln when both are closed.
-func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
-	o.Log = cmp.Or(o.Log, slog.Default())
-	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
-	o.MaxHandshakes = cmp.Or(o.MaxHandshakes, 512)
-	s := &dispatcher{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), permits: make(chan struct{}, o.MaxHandshakes), open: 2, acceptDone: make(chan struct{})}
+// matched if sp.Match returns true, and otherwise to others. It closes ln when both are closed.
+func (sp Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
+	sp.Log = cmp.Or(sp.Log, slog.Default())
+	sp.HandshakeTimeout = cmp.Or(sp.HandshakeTimeout, 10*time.Second)
+	sp.MaxHandshakes = cmp.Or(sp.MaxHandshakes, 512)
+	s := &dispatcher{Splitter: sp, ln: ln, cfg: withHelloTracking(cfg), permits: make(chan struct{}, sp.MaxHandshakes), open: 2, acceptDone: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.matched, s.others = newSubListener(s), newSubListener(s)
 	s.running.Go(s.acceptLoop)
@@ -66,44 +66,44 @@ type dispatcher struct {
 	acceptDone        chan struct{}
 }
 
-func (s *dispatcher) acceptLoop() {
-	defer close(s.acceptDone)
+func (d *dispatcher) acceptLoop() {
+	defer close(d.acceptDone)
 	for {
-		if !s.acquireHandshakePermit() {
-			s.err = net.ErrClosed
+		if !d.acquireHandshakePermit() {
+			d.err = net.ErrClosed
 			return
 		}
-		conn, err := s.acceptWithRetry()
+		conn, err := d.acceptWithRetry()
 		if err != nil {
-			s.err = err
+			d.err = err
 			return
 		}
 		x := &handshakeConn{Conn: conn, acceptedAt: time.Now()}
-		s.mu.Lock()
-		s.pending = append(s.pending, x)
-		s.mu.Unlock()
-		s.running.Go(func() {
-			defer func() { <-s.permits }()
-			defer s.removePending(x)
-			s.handshake(x)
+		d.mu.Lock()
+		d.pending = append(d.pending, x)
+		d.mu.Unlock()
+		d.running.Go(func() {
+			defer func() { <-d.permits }()
+			defer d.removePending(x)
+			d.handshake(x)
 		})
 	}
 }
 
 // acquireHandshakePermit waits until MaxHandshakes allows another handshake. It returns false if the
 // listener is closed. While waiting it closes idle connections, so they cannot block other clients.
-func (s *dispatcher) acquireHandshakePermit() bool {
+func (d *dispatcher) acquireHandshakePermit() bool {
 	for {
 		select {
-		case s.permits <- struct{}{}:
+		case d.permits <- struct{}{}:
 			return true
 		default:
 		}
 		select {
-		case s.permits <- struct{}{}:
+		case d.permits <- struct{}{}:
 			return true
-		case <-time.After(s.evictIdle()):
-		case <-s.ctx.Done():
+		case <-time.After(d.evictIdle()):
+		case <-d.ctx.Done():
 			return false
 		}
 	}
@@ -111,31 +111,31 @@ func (s *dispatcher) acquireHandshakePermit() bool {
 
 // evictIdle closes the oldest connection that has sent no ClientHello within helloTimeout. It returns
 // the delay until the next check.
-func (s *dispatcher) evictIdle() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.pending = slices.DeleteFunc(s.pending, func(x *handshakeConn) bool { return x.gotHello.Load() })
-	if len(s.pending) == 0 {
+func (d *dispatcher) evictIdle() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.pending = slices.DeleteFunc(d.pending, func(x *handshakeConn) bool { return x.gotHello.Load() })
+	if len(d.pending) == 0 {
 		return helloTimeout
 	}
-	x := s.pending[0]
+	x := d.pending[0]
 	if left := helloTimeout - time.Since(x.acceptedAt); left > 0 {
 		return left
 	}
-	s.pending = s.pending[1:]
+	d.pending = d.pending[1:]
 	x.evicted.Store(true)
 	_ = x.Close() // aborts the handshake
-	if s.evictions++; time.Since(s.evictionsLoggedAt) > evictionLogInterval {
-		s.Log.Warn("too many pending TLS handshakes; closing idle connections", "closed", s.evictions, "last_remote", x.RemoteAddr().String())
-		s.evictions, s.evictionsLoggedAt = 0, time.Now()
+	if d.evictions++; time.Since(d.evictionsLoggedAt) > evictionLogInterval {
+		d.Log.Warn("too many pending TLS handshakes; closing idle connections", "closed", d.evictions, "last_remote", x.RemoteAddr().String())
+		d.evictions, d.evictionsLoggedAt = 0, time.Now()
 	}
 	return helloTimeout
 }
 
-func (s *dispatcher) removePending(conn *handshakeConn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.pending = slices.DeleteFunc(s.pending, func(y *handshakeConn) bool { return conn == y })
+func (d *dispatcher) removePending(conn *handshakeConn) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.pending = slices.DeleteFunc(d.pending, func(y *handshakeConn) bool { return conn == y })
 }
 
 const (
@@ -170,50 +170,50 @@ func withHelloTracking(cfg *tls.Config) *tls.Config {
 
 // acceptWithRetry accepts a connection, retrying temporary errors such as running out of file
 // descriptors.
-func (s *dispatcher) acceptWithRetry() (net.Conn, error) {
+func (d *dispatcher) acceptWithRetry() (net.Conn, error) {
 	backoff := retry.Backoff{Initial: 5 * time.Millisecond, Max: time.Second}
 	for {
-		conn, err := s.ln.Accept()
+		conn, err := d.ln.Accept()
 		var temp interface{ Temporary() bool }
 		if err == nil || !errors.As(err, &temp) || !temp.Temporary() {
 			return conn, err
 		}
-		s.Log.Debug("cannot accept a connection; retrying", "error", err)
-		if !backoff.Sleep(s.ctx) {
+		d.Log.Debug("cannot accept a connection; retrying", "error", err)
+		if !backoff.Sleep(d.ctx) {
 			return nil, net.ErrClosed
 		}
 	}
 }
 
-func (s *dispatcher) handshake(raw *handshakeConn) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.HandshakeTimeout)
+func (d *dispatcher) handshake(raw *handshakeConn) {
+	ctx, cancel := context.WithTimeout(d.ctx, d.HandshakeTimeout)
 	defer cancel()
-	conn := tls.Server(raw, s.cfg)
+	conn := tls.Server(raw, d.cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
-		s.handshakeFailed(raw, err)
+		d.handshakeFailed(raw, err)
 		return
 	}
-	to := s.others
-	if s.Match(conn.ConnectionState(), s.now()) {
-		to = s.matched
+	to := d.others
+	if d.Match(conn.ConnectionState(), d.now()) {
+		to = d.matched
 	}
 	to.deliver(conn)
 }
 
-func (s *dispatcher) now() time.Time {
-	if s.cfg.Time == nil {
+func (d *dispatcher) now() time.Time {
+	if d.cfg.Time == nil {
 		return time.Now()
 	}
-	return s.cfg.Time()
+	return d.cfg.Time()
 }
 
 // handshakeFailed closes the connection and logs the cause, because the client receives only a TLS
 // alert. Client disconnects are logged at debug level.
-func (s *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
+func (d *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 	level, suppressed := slog.LevelDebug, 0
-	if s.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !raw.evicted.Load() {
+	if d.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !raw.evicted.Load() {
 		var warn bool
-		if suppressed, warn = s.limiter.allow(hostWithoutPort(raw.RemoteAddr())+" "+err.Error(), time.Now()); warn {
+		if suppressed, warn = d.limiter.allow(hostWithoutPort(raw.RemoteAddr())+" "+err.Error(), time.Now()); warn {
 			level = slog.LevelWarn
 		}
 	}
@@ -221,23 +221,23 @@ func (s *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "remote error" {
 		msg = "client aborted the TLS handshake; expected while it joins the cluster, otherwise check that it trusts the cluster CA"
 	}
-	s.Log.Log(s.ctx, level, msg, "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
+	d.Log.Log(d.ctx, level, msg, "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
 	_ = raw.Close()
 }
 
 // subListenerClosed records that one of the two listeners returned by Split was closed. Once both are, it
 // closes the underlying listener and waits for all goroutines.
-func (s *dispatcher) subListenerClosed() error {
-	s.mu.Lock()
-	s.open--
-	last := s.open == 0
-	s.mu.Unlock()
+func (d *dispatcher) subListenerClosed() error {
+	d.mu.Lock()
+	d.open--
+	last := d.open == 0
+	d.mu.Unlock()
 	if !last {
 		return nil
 	}
-	s.cancel()
-	err := s.ln.Close()
-	s.running.Wait()
+	d.cancel()
+	err := d.ln.Close()
+	d.running.Wait()
 	if errors.Is(err, net.ErrClosed) {
 		return nil
 	}

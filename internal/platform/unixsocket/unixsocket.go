@@ -100,9 +100,9 @@ func Listen(path string) (*Listener, error) {
 	return &Listener{Listener: l, Path: path}, nil
 }
 
-func (s *Listener) Close() error {
-	err := s.Listener.Close()
-	if rerr := os.Remove(s.Path); rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
+func (l *Listener) Close() error {
+	err := l.Listener.Close()
+	if rerr := os.Remove(l.Path); rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
 		err = errors.Join(err, rerr)
 	}
 	return err

@@ -168,8 +168,8 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, fractionGuardProto)}, err)
 }
 
-func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.GuardState {
-	return &fairleadv1.GuardState{
+func fractionGuardProto(g engine.FractionGuardStatus) *fairleadv1.FractionGuardStatus {
+	return &fairleadv1.FractionGuardStatus{
 		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.NumServing),
 		Decision: string(g.Decision), DecidedBy: g.DecidedBy, Since: timestampProto(g.Since),
 	}

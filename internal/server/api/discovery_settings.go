@@ -143,15 +143,15 @@ func contractReplayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse
 		Inconclusive: t.Inconclusive(), Recorded: int32(t.RecordedChanges), Reproduced: int32(t.ReproducedChanges), Removals: convertAll(t.Ejections, replayedEjectionProto), AvoidedRemovals: convertAll(t.AvoidedEjections, replayedEjectionProto),
 	}
 	for _, x := range t.GuardActivations {
-		out.Trips = append(out.Trips, &fairleadv1.ReplayedGuardTrip{
+		out.Trips = append(out.Trips, &fairleadv1.GuardActivation{
 			At: timestampProto(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.UnderBothContracts,
 		})
 	}
 	return out
 }
 
-func replayedEjectionProto(r engine.ReplayedEjection) *fairleadv1.ReplayedRemoval {
-	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.UnderBothContracts}
+func replayedEjectionProto(r engine.ReplayedEjection) *fairleadv1.ReplayedEjection {
+	return &fairleadv1.ReplayedEjection{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.UnderBothContracts}
 }
 
 // SetStaticService replaces the endpoints of a service whose addresses are listed by hand. An empty

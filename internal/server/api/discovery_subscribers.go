@@ -119,6 +119,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 	return connect.NewResponse(out), nil
 }
 
+// routerProto converts the routing status of a gateway or calling application to its API form.
 func routerProto(r routing.Router) *fairleadv1.Router {
 	out := &fairleadv1.Router{
 		Role: r.Role, Name: r.Name, Via: r.Via, Serving: r.Serving.String(), Persisted: r.Persisted.String(), View: r.View.String(), Connected: r.Connected,

@@ -64,9 +64,9 @@ func methodPaths() map[string]bool {
 // strictJSON is a JSON codec that rejects unknown fields, so that typos are not silently ignored.
 type strictJSON struct{ name string }
 
-func (c strictJSON) Name() string { return c.name }
+func (s strictJSON) Name() string { return s.name }
 
-func (c strictJSON) Marshal(message any) ([]byte, error) {
+func (s strictJSON) Marshal(message any) ([]byte, error) {
 	m, ok := message.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("cannot encode %T", message)
@@ -74,7 +74,7 @@ func (c strictJSON) Marshal(message any) ([]byte, error) {
 	return protojson.Marshal(m)
 }
 
-func (c strictJSON) Unmarshal(text []byte, message any) error {
+func (s strictJSON) Unmarshal(text []byte, message any) error {
 	m, ok := message.(proto.Message)
 	if !ok {
 		return fmt.Errorf("cannot decode into %T", message)
@@ -97,36 +97,36 @@ func (s validatingStream) Receive(m any) error {
 // interceptor validates requests and converts errors to Connect errors.
 type interceptor struct{ log *slog.Logger }
 
-func (f interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		if err := validate.Request(req.Any()); err != nil {
-			return nil, f.toConnectError(req.Spec().Procedure, err)
+			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
 		resp, err := next(ctx, req)
 		if err != nil {
-			return nil, f.toConnectError(req.Spec().Procedure, err)
+			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
 		return resp, nil
 	}
 }
 
-func (f interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		if err := next(ctx, validatingStream{conn}); err != nil {
-			return f.toConnectError(conn.Spec().Procedure, err)
+			return i.toConnectError(conn.Spec().Procedure, err)
 		}
 		return nil
 	}
 }
 
-func (f interceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-func (f interceptor) toConnectError(procedure string, err error) error {
+func (i interceptor) toConnectError(procedure string, err error) error {
 	err = WithErrorCode(err)
 	if errcode.CodeOf(err) == errcode.Internal {
-		f.log.Error("request failed", "procedure", procedure, "error", err)
+		i.log.Error("request failed", "procedure", procedure, "error", err)
 	}
 	return errcode.ToConnect(err)
 }

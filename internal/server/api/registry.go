@@ -27,6 +27,7 @@ type RegistryAPI struct {
 
 // Registry manages the leases of self-registered instances. A registrant is the caller's identity.
 type Registry interface {
+	// CheckRegistration returns an error if the registrant may not register the service or address.
 	CheckRegistration(lease.Registration) error
 	Register(ctx context.Context, r lease.Registration) (instanceID string, err error)
 	Renew(registrant, instanceID string, report fleet.SelfReport) error

@@ -31,7 +31,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	if m.GetForce() {
 		d.Force = ulid.Make().String()
 	}
-	r, err := a.writer.Deploy(ctx, changeRequest(ctx, m), d)
+	r, err := a.writer.Deploy(ctx, desiredStateRequest(ctx, m), d)
 	for _, x := range a.protocolAlerts(ctx, m.GetService()) {
 		r.Message = strings.TrimSpace(r.Message + "\nwarning: " + x.Message)
 	}
@@ -41,8 +41,9 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	}, err)
 }
 
-// changeRequest returns the service name, author and expected generation for the RPC request m.
-func changeRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
+// desiredStateRequest extracts from an RPC what every change to a service needs: the service's name,
+// the authenticated author and, optionally, the generation that the service must still be at.
+func desiredStateRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
 	r := desired.Request{Service: m.GetService(), Author: service.Author{By: authenticatedName(ctx), At: time.Now()}}
 	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
 		r.ExpectedGeneration = m.GetExpectedGeneration()
@@ -65,7 +66,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		if e := p.Result; e != nil {
 			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
-				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficProto), Step: e.Step, LastLines: e.LastLines,
+				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficShareProto), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestampProto(e.RetryAt),
 			}
 			if !e.Deleted {
@@ -77,24 +78,24 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 }
 
 func (a *serviceAPI) ScaleService(ctx context.Context, req *connect.Request[fairleadv1.ScaleServiceRequest]) (*connect.Response[fairleadv1.ScaleServiceResponse], error) {
-	generation, err := a.writer.Scale(ctx, changeRequest(ctx, req.Msg), int(req.Msg.GetInstances()))
+	generation, err := a.writer.Scale(ctx, desiredStateRequest(ctx, req.Msg), int(req.Msg.GetInstances()))
 	return respond(&fairleadv1.ScaleServiceResponse{Generation: generation}, err)
 }
 
 func (a *serviceAPI) RestartService(ctx context.Context, req *connect.Request[fairleadv1.RestartServiceRequest]) (*connect.Response[fairleadv1.RestartServiceResponse], error) {
-	generation, err := a.writer.Restart(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Restart(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.RestartServiceResponse{Generation: generation}, err)
 }
 
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *connect.Request[fairleadv1.SetTrafficRequest]) (*connect.Response[fairleadv1.SetTrafficResponse], error) {
-	generation, err := a.writer.SetTraffic(ctx, changeRequest(ctx, req.Msg),
+	generation, err := a.writer.SetTraffic(ctx, desiredStateRequest(ctx, req.Msg),
 		convertAll(req.Msg.GetTraffic(), targetFromProto), req.Msg.GetTags())
 	return respond(&fairleadv1.SetTrafficResponse{Generation: generation}, err)
 }
 
 func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[fairleadv1.RollbackServiceRequest]) (*connect.Response[fairleadv1.RollbackServiceResponse], error) {
 	m := req.Msg
-	generation, choice, err := a.writer.Rollback(ctx, changeRequest(ctx, m), desired.RollbackOptions{
+	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, m), desired.RollbackOptions{
 		To: m.GetTo(), ExpectedRevision: m.GetExpectedRevision(), DryRun: m.GetDryRun(),
 	})
 	return respond(&fairleadv1.RollbackServiceResponse{
@@ -104,23 +105,23 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[f
 
 // AbortService cancels and undoes a service's rollout, or discards a failed release.
 func (a *serviceAPI) AbortService(ctx context.Context, req *connect.Request[fairleadv1.AbortServiceRequest]) (*connect.Response[fairleadv1.AbortServiceResponse], error) {
-	generation, err := a.writer.Abort(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Abort(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.AbortServiceResponse{Generation: generation}, err)
 }
 
 // RetryService retries a failed deploy, rollback or traffic change.
 func (a *serviceAPI) RetryService(ctx context.Context, req *connect.Request[fairleadv1.RetryServiceRequest]) (*connect.Response[fairleadv1.RetryServiceResponse], error) {
-	generation, err := a.writer.Retry(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Retry(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.RetryServiceResponse{Generation: generation}, err)
 }
 
 func (a *serviceAPI) PauseService(ctx context.Context, req *connect.Request[fairleadv1.PauseServiceRequest]) (*connect.Response[fairleadv1.PauseServiceResponse], error) {
-	generation, err := a.writer.Pause(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Pause(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.PauseServiceResponse{Generation: generation}, err)
 }
 
 func (a *serviceAPI) ResumeService(ctx context.Context, req *connect.Request[fairleadv1.ResumeServiceRequest]) (*connect.Response[fairleadv1.ResumeServiceResponse], error) {
-	generation, err := a.writer.Resume(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Resume(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.ResumeServiceResponse{Generation: generation}, err)
 }
 
@@ -131,12 +132,12 @@ func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
 // DeleteService writes a service's tombstone. The service may be missing from the store, as long as a
 // gateway still has routes for it.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
-	generation, err := a.writer.Delete(ctx, changeRequest(ctx, req.Msg))
+	generation, err := a.writer.Delete(ctx, desiredStateRequest(ctx, req.Msg))
 	return respond(&fairleadv1.DeleteServiceResponse{Generation: generation}, err)
 }
 
 // DeleteRevision deletes a revision, atomically checking that it has no instances or references.
 func (a *serviceAPI) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv1.DeleteRevisionRequest]) (*connect.Response[fairleadv1.DeleteRevisionResponse], error) {
-	err := a.writer.DeleteRevision(ctx, changeRequest(ctx, req.Msg), req.Msg.GetRevision())
+	err := a.writer.DeleteRevision(ctx, desiredStateRequest(ctx, req.Msg), req.Msg.GetRevision())
 	return respond(&fairleadv1.DeleteRevisionResponse{}, err)
 }

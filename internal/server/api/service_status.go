@@ -44,7 +44,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		Pinned:             d.PinnedTrafficText() != "",
 		Warm:               catalog.Warm,
 		WarmUntil:          timestampProto(catalog.WarmUntil),
-		Traffic:            convertAll(catalog.Traffic, trafficProto),
+		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
 	}
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
@@ -83,8 +83,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 }
 
 // strandedCreditsProto converts the count of credits stranded at a gateway that hosts cannot reach.
-func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
-	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
+func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits {
+	return &fairleadv1.StrandedCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
 // serviceAlerts returns a service's alerts from the leader, its policy and its catalog.
@@ -253,6 +253,6 @@ func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]string 
 	return out
 }
 
-func trafficProto(p service.TrafficShare) *fairleadv1.TrafficStatus {
-	return &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag}
+func trafficShareProto(p service.TrafficShare) *fairleadv1.TrafficShare {
+	return &fairleadv1.TrafficShare{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag}
 }

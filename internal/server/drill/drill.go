@@ -20,15 +20,16 @@ const (
 	MinDuration     = 5 * time.Second
 	DefaultDuration = 30 * time.Second
 	MaxDuration     = time.Hour
-	// recoveryTimeout limits the wait for processes to reconnect after the outage. It leaves time to
-	// detect a dead stream, and then for every client to reconnect under the server's rate limit.
+	// recoveryTimeout is how long after the outage the drill stops waiting for recovery and reports its
+	// result. It leaves time to detect dead streams and to reconnect under the rate limit.
 	recoveryTimeout = 4 * time.Minute
 	// The intervals between routing checks after the outage. The slow one applies until every process
 	// has reconnected, because querying relays takes time.
 	checkInterval     = 500 * time.Millisecond
 	slowCheckInterval = 10 * time.Second
 	// reconnectGrace is the time allowed for reconnecting, beyond the wait that the server's rate limit
-	// imposes. It covers retry backoff and late detection of a broken stream.
+	// imposes. It covers retry backoff and late detection of a broken stream. Exceeding it only adds a
+	// note to the result, whereas exceeding recoveryTimeout fails the drill.
 	reconnectGrace = 10 * time.Second
 )
 
@@ -74,7 +75,7 @@ type Connection struct {
 	Report              *OutageReport
 }
 
-// Drill tracks one simulated control-plane outage. All its times are readings of a monotonic clock.
+// Drill tracks one simulated control-plane outage. Its timestamps are the Runner's uptime.
 type Drill struct {
 	ID           string
 	Duration     time.Duration
@@ -94,10 +95,10 @@ type Drill struct {
 	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
 
-// New returns a drill whose simulated outage starts at now and lasts for duration. conns and statuses
+// New returns a drill whose simulated outage starts immediately and lasts for duration. conns and statuses
 // are the connections and routing state before the outage, for comparison afterwards.
-func New(id string, duration time.Duration, conns []Connection, statuses []routing.Status, now time.Duration) *Drill {
-	d := &Drill{ID: id, Duration: duration, State: Outage, startedAt: now, baseline: statuses, Warnings: Warnings(statuses)}
+func New(id string, duration time.Duration, conns []Connection, statuses []routing.Status, uptime time.Duration) *Drill {
+	d := &Drill{ID: id, Duration: duration, State: Outage, startedAt: uptime, baseline: statuses, Warnings: Warnings(statuses)}
 	for _, s := range conns {
 		d.Participants = append(d.Participants, Participant{Role: s.Role, Name: s.Name, Session: s.Session})
 	}
@@ -106,22 +107,22 @@ func New(id string, duration time.Duration, conns []Connection, statuses []routi
 }
 
 // Elapsed returns how long the drill has run, or its total duration once it has finished.
-func (d *Drill) Elapsed(now time.Duration) time.Duration {
+func (d *Drill) Elapsed(uptime time.Duration) time.Duration {
 	if d.State == Finished {
-		now = d.finishedAt
+		uptime = d.finishedAt
 	}
-	return now - d.startedAt
+	return uptime - d.startedAt
 }
 
 // StartRecovery records that the control plane has resumed.
-func (d *Drill) StartRecovery(now time.Duration) {
+func (d *Drill) StartRecovery(uptime time.Duration) {
 	if d.State == Outage {
-		d.State, d.resumedAt = Recovery, now
+		d.State, d.resumedAt = Recovery, uptime
 	}
 }
 
 // ObserveConnections marks each of the drill's processes that appears in conns as reconnected.
-func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
+func (d *Drill) ObserveConnections(uptime time.Duration, conns []Connection) {
 	if d.State != Recovery {
 		return
 	}
@@ -153,7 +154,7 @@ func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
 		default:
 			continue
 		}
-		p.Reconnected, p.ReconnectedAfter = true, now-d.resumedAt
+		p.Reconnected, p.ReconnectedAfter = true, uptime-d.resumedAt
 	}
 }
 
@@ -251,23 +252,23 @@ func (d *Drill) Result() (v Result) {
 	return v
 }
 
-// addRoutingFindings adds the violations and statistics from d's routing checks to v. It adds no
+// addRoutingFindings adds the violations and statistics from d's routing checks to res. It adds no
 // violation for the "ROLE/NAME" entries in neverReconnected, which are reported separately.
-func (v *Result) addRoutingFindings(d *Drill, neverReconnected []string) {
-	v.RoutersChecked = len(d.Routers)
+func (res *Result) addRoutingFindings(d *Drill, neverReconnected []string) {
+	res.RoutersChecked = len(d.Routers)
 	var regressed []string
 	for _, r := range d.Routers {
-		v.MaxLastSeenAge = max(v.MaxLastSeenAge, r.LastSeenAge)
+		res.MaxLastSeenAge = max(res.MaxLastSeenAge, r.LastSeenAge)
 		if len(r.Violations) > 0 && !slices.Contains(neverReconnected, r.id()) {
 			regressed = append(regressed, r.id())
 		}
 	}
 	if len(regressed) > 0 {
-		v.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), joinTruncated(regressed))
+		res.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), joinTruncated(regressed))
 	}
-	v.Violations = append(v.Violations, d.violations...)
+	res.Violations = append(res.Violations, d.violations...)
 	if len(d.baseline) == 0 {
-		v.Notes.Add("NoRouters", "No gateways or clients had routes to compare.")
+		res.Notes.Add("NoRouters", "No gateways or clients had routes to compare.")
 	}
 }
 

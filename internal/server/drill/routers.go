@@ -124,32 +124,32 @@ func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 }
 
 // RoutingCheckDue reports whether it is time to call CheckRouting.
-func (d *Drill) RoutingCheckDue(now time.Duration) bool {
+func (d *Drill) RoutingCheckDue(uptime time.Duration) bool {
 	interval := checkInterval
-	if !d.allReconnected() && now-d.resumedAt < recoveryTimeout {
+	if !d.allReconnected() && uptime-d.resumedAt < recoveryTimeout {
 		interval = slowCheckInterval // keep checking, to find clients that switched to a relay
 	}
-	return d.State == Recovery && now-max(d.checkedAt, d.resumedAt) >= interval
+	return d.State == Recovery && uptime-max(d.checkedAt, d.resumedAt) >= interval
 }
 
 // CheckRouting compares the current routing state with that from before the outage. It finishes the
 // drill once every gateway and client has recovered, or the recovery timeout has passed.
-func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
+func (d *Drill) CheckRouting(uptime time.Duration, statuses []routing.Status) {
 	if d.State != Recovery {
 		return
 	}
-	d.checkedAt = now
+	d.checkedAt = uptime
 	d.compareWithBaseline(statuses)
-	d.markReconnectedViaRelay(now, statuses)
+	d.markReconnectedViaRelay(uptime, statuses)
 	recovered := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r RouterResult) bool { return len(r.Violations) > 0 })
-	if recovered || now-d.resumedAt >= recoveryTimeout {
-		d.State, d.finishedAt = Finished, now
+	if recovered || uptime-d.resumedAt >= recoveryTimeout {
+		d.State, d.finishedAt = Finished, uptime
 	}
 }
 
 // markReconnectedViaRelay marks clients as reconnected if they came back through a relay instead of
 // directly, and records how many requests they made during the outage.
-func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.Status) {
+func (d *Drill) markReconnectedViaRelay(uptime time.Duration, statuses []routing.Status) {
 	reports := map[routerKey][]*routing.OutageReport{}
 	for _, s := range statuses {
 		serviceReports := map[routerKey][]*routing.OutageReport{}
@@ -157,7 +157,7 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 			if !r.Connected || r.Via == "" && r.Role != roleGateway { // a gateway may also get its views from a relay
 				continue
 			}
-			if d.relayInUse = d.relayInUse || r.Via != ""; r.Outage != nil && r.Outage.Duration <= now-d.startedAt+reconnectGrace {
+			if d.relayInUse = d.relayInUse || r.Via != ""; r.Outage != nil && r.Outage.Duration <= uptime-d.startedAt+reconnectGrace {
 				serviceReports[routerKey{r.Role, r.Name}] = append(serviceReports[routerKey{r.Role, r.Name}], r.Outage)
 			}
 		}
@@ -173,7 +173,7 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 		if p.Reconnected || r == nil || r.ProcessesAfter < r.ProcessesBefore {
 			continue
 		}
-		p.Reconnected, p.ViaRelay, p.ReconnectedAfter = true, true, now-d.resumedAt
+		p.Reconnected, p.ViaRelay, p.ReconnectedAfter = true, true, uptime-d.resumedAt
 		if key := (routerKey{p.Role, p.Name}); len(reports[key]) > 0 {
 			a := reports[key][0]
 			reports[key] = reports[key][1:]
@@ -191,7 +191,8 @@ func (d *Drill) findRouter(role, name string) *RouterResult {
 	return nil
 }
 
-// compareWithBaseline rebuilds d.Routers and d.violations from the changes since the drill started.
+// compareWithBaseline recomputes each gateway's and client's result, and the drill's violations, from
+// the routing changes since the drill started.
 func (d *Drill) compareWithBaseline(statuses []routing.Status) {
 	byService := make(map[string]routing.Status, len(statuses))
 	for _, s := range statuses {
@@ -214,15 +215,15 @@ func (d *Drill) compareWithBaseline(statuses []routing.Status) {
 }
 
 // compareService compares one service's routing state before and after the outage, and adds the
-// result for each gateway and client to its entry in routers.
-func (d *Drill) compareService(routers map[routerKey]*RouterResult, oldStatus, newStatus routing.Status) {
+// result for each gateway and client to its entry in results.
+func (d *Drill) compareService(results map[routerKey]*RouterResult, oldStatus, newStatus routing.Status) {
 	states := routerStates(newStatus)
 	complete := oldStatus.Omitted == 0 && newStatus.Omitted == 0 // absence from a truncated list proves nothing
 	for key, old := range routerStates(oldStatus) {
-		r := routers[key]
+		r := results[key]
 		if r == nil {
 			r = &RouterResult{Role: key.role, Name: key.name}
-			routers[key] = r
+			results[key] = r
 		}
 		cur := states[key]
 		r.ProcessesBefore, r.ProcessesAfter = max(r.ProcessesBefore, old.processes), max(r.ProcessesAfter, cur.processes)

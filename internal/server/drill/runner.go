@@ -28,8 +28,10 @@ const storeTimeout = 2 * time.Second
 // Leadership controls this replica's role as leader. A drill suspends it to simulate an outage.
 type Leadership interface {
 	Leading() bool
+	// Suspend stops the leader's tasks for the duration, without giving up its lease.
 	Suspend(time.Duration) error
 	Suspended() bool
+	// Resume ends a suspension early.
 	Resume()
 }
 
@@ -66,16 +68,16 @@ func NewRunner(cfg Config) *Runner {
 }
 
 // Close stops monitoring the current drill.
-func (d *Runner) Close() {
-	close(d.closed)
-	d.wg.Wait()
+func (rn *Runner) Close() {
+	close(rn.closed)
+	rn.wg.Wait()
 }
 
-func (d *Runner) sinceCreated() time.Duration { return time.Since(d.createdAt) }
+func (rn *Runner) sinceCreated() time.Duration { return time.Since(rn.createdAt) }
 
 // connections returns the connected subscribers, gateways and hosts.
-func (d *Runner) connections() (conns []Connection) {
-	for _, s := range d.cfg.Views.Inspector.Subscribers() {
+func (rn *Runner) connections() (conns []Connection) {
+	for _, s := range rn.cfg.Views.Inspector.Subscribers() {
 		if s.Connected {
 			x := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
 			if s.Outage != nil {
@@ -84,12 +86,12 @@ func (d *Runner) connections() (conns []Connection) {
 			conns = append(conns, x)
 		}
 	}
-	for _, g := range d.cfg.Gateways() {
+	for _, g := range rn.cfg.Gateways() {
 		if g.Connected {
 			conns = append(conns, Connection{Role: RoleRouteStream, Name: g.Name, Session: g.Session})
 		}
 	}
-	for _, h := range d.cfg.Hosts() {
+	for _, h := range rn.cfg.Hosts() {
 		if h.Connected {
 			conns = append(conns, Connection{Role: "host", Name: h.Name})
 		}
@@ -101,31 +103,31 @@ func (d *Runner) connections() (conns []Connection) {
 const routingStatusTimeout = 10 * time.Second
 
 // routingStatus returns the routing state of all published services, or nil if not the leader.
-func (d *Runner) routingStatus() []routing.Status {
+func (rn *Runner) routingStatus() []routing.Status {
 	ctx, cancel := context.WithTimeout(context.Background(), routingStatusTimeout)
 	defer cancel()
 	var published []string
-	for _, r := range d.cfg.Views.Acks.Propagations() {
+	for _, r := range rn.cfg.Views.Acks.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.cfg.RoutingStatus(published, func(name string) routing.Subscriptions {
-		return d.cfg.Views.Inspector.Subscriptions(ctx, name, viewstream.MaxQueryResults)
+	return rn.cfg.RoutingStatus(published, func(name string) routing.Subscriptions {
+		return rn.cfg.Views.Inspector.Subscriptions(ctx, name, viewstream.MaxQueryResults)
 	})
 }
 
-func (d *Runner) checkCanStart(duration time.Duration) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.checkCanStartLocked(duration)
+func (rn *Runner) checkCanStart(duration time.Duration) error {
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	return rn.checkCanStartLocked(duration)
 }
 
-func (d *Runner) checkCanStartLocked(duration time.Duration) error {
+func (rn *Runner) checkCanStartLocked(duration time.Duration) error {
 	switch {
 	case duration < MinDuration || duration > MaxDuration:
 		return errcode.New(errcode.Invalid, fmt.Sprintf("set --for to between %s and %s", MinDuration, MaxDuration), "drill duration %s is out of range", duration)
-	case d.running:
+	case rn.running:
 		return errcode.New(errcode.Conflict, "wait for it to finish, or run `fairlead cluster drill end`", "a drill is already running")
-	case !d.cfg.Leader.Leading():
+	case !rn.cfg.Leader.Leading():
 		return errcode.New(errcode.Unavailable, "", "cannot start a drill: this replica is not the leader")
 	}
 	return nil
@@ -133,124 +135,124 @@ func (d *Runner) checkCanStartLocked(duration time.Duration) error {
 
 // Prepare checks that a drill can start. It counts the connected processes and returns any
 // [Warnings].
-func (d *Runner) Prepare(duration time.Duration) (participants int, warnings alert.List, err error) {
-	if err := d.checkCanStart(duration); err != nil {
+func (rn *Runner) Prepare(duration time.Duration) (participants int, warnings alert.List, err error) {
+	if err := rn.checkCanStart(duration); err != nil {
 		return 0, nil, err
 	}
-	return len(d.connections()), Warnings(d.routingStatus()), nil
+	return len(rn.connections()), Warnings(rn.routingStatus()), nil
 }
 
 // Start records a new drill and suspends the leader for the given duration.
-func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
-	if err := d.checkCanStart(duration); err != nil {
+func (rn *Runner) Start(ctx context.Context, duration time.Duration) error {
+	if err := rn.checkCanStart(duration); err != nil {
 		return err
 	}
-	statuses := d.routingStatus()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.checkCanStartLocked(duration); err != nil { // another drill may have started
+	statuses := rn.routingStatus()
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	if err := rn.checkCanStartLocked(duration); err != nil { // another drill may have started
 		return err
 	}
-	next := New(ulid.Make().String(), duration, d.connections(), statuses, d.sinceCreated())
-	next.ReconnectFloor = d.cfg.Views.Admission.Params().Floor
+	next := New(ulid.Make().String(), duration, rn.connections(), statuses, rn.sinceCreated())
+	next.ReconnectFloor = rn.cfg.Views.Admission.Params().Floor
 	at := time.Now().UTC()
-	if err := d.saveDrill(ctx, next, at); err != nil {
+	if err := rn.saveDrill(ctx, next, at); err != nil {
 		return fmt.Errorf("cannot record the start of the drill: %w", err)
 	}
-	if err := d.cfg.Leader.Suspend(duration); err != nil {
+	if err := rn.cfg.Leader.Suspend(duration); err != nil {
 		return err
 	}
-	d.last, d.startedAt, d.running, d.abort = next, at, true, make(chan struct{})
-	d.cfg.Log.Warn("drill started; control plane suspended", "duration", duration, "id", next.ID)
-	d.wg.Go(func() { d.monitor(next, at, d.abort) })
+	rn.last, rn.startedAt, rn.running, rn.abort = next, at, true, make(chan struct{})
+	rn.cfg.Log.Warn("drill started; control plane suspended", "duration", duration, "id", next.ID)
+	rn.wg.Go(func() { rn.monitor(next, at, rn.abort) })
 	return nil
 }
 
 // monitor polls a drill until it finishes or the Runner is closed.
-func (d *Runner) monitor(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
+func (rn *Runner) monitor(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
 		select {
 		case <-abort:
-			d.cfg.Leader.Resume()
+			rn.cfg.Leader.Resume()
 			abort = nil
 		case <-tick.C:
-		case <-d.closed:
+		case <-rn.closed:
 			return
 		}
-		if d.poll() {
-			d.finish(drill, startedAt)
+		if rn.poll() {
+			rn.finish(drill, startedAt)
 			return
 		}
 	}
 }
 
 // finish records and logs the result of a drill.
-func (d *Runner) finish(drill *Drill, startedAt time.Time) {
-	d.mu.Lock()
-	d.running = false
-	d.mu.Unlock()
+func (rn *Runner) finish(drill *Drill, startedAt time.Time) {
+	rn.mu.Lock()
+	rn.running = false
+	rn.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	if err := d.saveDrill(ctx, drill, startedAt); err != nil {
-		d.cfg.Log.Warn("cannot record the drill result", "error", err)
+	if err := rn.saveDrill(ctx, drill, startedAt); err != nil {
+		rn.cfg.Log.Warn("cannot record the drill result", "error", err)
 	}
 	v := drill.Result()
-	d.cfg.Log.Info("drill finished", "passed", v.Passed, "violations", v.Violations, "calls", v.Calls)
-	d.recordEvents(ctx, drill, v)
+	rn.cfg.Log.Info("drill finished", "passed", v.Passed, "violations", v.Violations, "calls", v.Calls)
+	rn.recordEvents(ctx, drill, v)
 }
 
 // poll advances the drill and reports whether it has finished.
-func (d *Runner) poll() bool {
-	finished, checkDue := d.pollConnections()
+func (rn *Runner) poll() bool {
+	finished, checkDue := rn.pollConnections()
 	if !checkDue {
 		return finished
 	}
-	statuses := d.routingStatus() // queries relays, so it must run without the lock
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.last.CheckRouting(d.sinceCreated(), statuses)
-	return d.last.State == Finished
+	statuses := rn.routingStatus() // queries relays, so it must run without the lock
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	rn.last.CheckRouting(rn.sinceCreated(), statuses)
+	return rn.last.State == Finished
 }
 
 // pollConnections records whether the outage is over and which participants have reconnected. It
 // reports whether the drill has finished, and whether CheckRouting should run now.
-func (d *Runner) pollConnections() (finished, checkDue bool) {
-	leading := d.cfg.Leader.Leading()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.last.State == Outage && !d.cfg.Leader.Suspended() && leading {
-		d.last.StartRecovery(d.sinceCreated())
+func (rn *Runner) pollConnections() (finished, checkDue bool) {
+	leading := rn.cfg.Leader.Leading()
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	if rn.last.State == Outage && !rn.cfg.Leader.Suspended() && leading {
+		rn.last.StartRecovery(rn.sinceCreated())
 	}
-	if d.last.State == Recovery {
-		d.last.ObserveConnections(d.sinceCreated(), d.connections())
+	if rn.last.State == Recovery {
+		rn.last.ObserveConnections(rn.sinceCreated(), rn.connections())
 	}
-	return d.last.State == Finished, d.last.RoutingCheckDue(d.sinceCreated())
+	return rn.last.State == Finished, rn.last.RoutingCheckDue(rn.sinceCreated())
 }
 
 // Last returns a copy of the latest drill, or nil, with its start time and elapsed time.
-func (d *Runner) Last() (last *Drill, startedAt time.Time, elapsed time.Duration) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.last == nil {
+func (rn *Runner) Last() (last *Drill, startedAt time.Time, elapsed time.Duration) {
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	if rn.last == nil {
 		return nil, time.Time{}, 0
 	}
-	x := *d.last
-	x.Participants, x.Routers = slices.Clone(d.last.Participants), slices.Clone(d.last.Routers)
-	return &x, d.startedAt, d.last.Elapsed(d.sinceCreated())
+	x := *rn.last
+	x.Participants, x.Routers = slices.Clone(rn.last.Participants), slices.Clone(rn.last.Routers)
+	return &x, rn.startedAt, rn.last.Elapsed(rn.sinceCreated())
 }
 
 // Stop aborts the current outage. The drill continues with its recovery phase.
-func (d *Runner) Stop() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.running || d.last.State != Outage {
+func (rn *Runner) Stop() error {
+	rn.mu.Lock()
+	defer rn.mu.Unlock()
+	if !rn.running || rn.last.State != Outage {
 		return errcode.New(errcode.NotFound, "", "no drill outage is in progress")
 	}
-	if !d.last.Aborted {
-		d.last.Aborted = true
-		close(d.abort)
+	if !rn.last.Aborted {
+		rn.last.Aborted = true
+		close(rn.abort)
 	}
 	return nil
 }
@@ -270,7 +272,7 @@ type drillRecord struct {
 const retainedDrills = 20
 
 // saveDrill stores a drill's state and deletes the oldest drill records.
-func (d *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) error {
+func (rn *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) error {
 	r := drillRecord{StartedAt: startedAt, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
 	if x.State == Finished {
 		r.Verdict = new(x.Result())
@@ -280,25 +282,25 @@ func (d *Runner) saveDrill(ctx context.Context, x *Drill, startedAt time.Time) e
 		return fmt.Errorf("cannot encode a drill: %w", err)
 	}
 	writes := []store.Write{{Key: store.Key{Kind: service.KindDrill, Name: x.ID}, Unconditional: true, Body: body}}
-	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDrill})
+	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDrill})
 	if err != nil {
 		return err
 	}
 	for i := 0; i < len(docs)-retainedDrills; i++ { // names are ULIDs, so the oldest come first
 		writes = append(writes, store.Write{Key: docs[i].Key, Unconditional: true, Delete: true})
 	}
-	_, err = d.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
+	_, err = rn.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
 	return err
 }
 
 // recordEvents adds the drill's result to the events of every service.
-func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
+func (rn *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
 	a := alert.New("DrillEnded", "A {length} control-plane drill finished (passed: {passed}). {unroutable} of {total} requests had no route.",
 		x.Duration, v.Passed, v.Unroutable, v.Calls)
 	for _, violation := range v.Violations {
 		a.Message += " " + violation.Message
 	}
-	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
+	docs, _, err := rn.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	var writes []store.Write
 	for _, doc := range docs {
 		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.WithAlert(a))
@@ -306,9 +308,9 @@ func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Result) {
 		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
 	}
 	if err == nil && len(writes) > 0 {
-		_, err = d.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
+		_, err = rn.cfg.Store.Apply(ctx, store.Transaction{ID: ulid.Make().String(), Writes: writes})
 	}
 	if err != nil {
-		d.cfg.Log.Warn("cannot record drill events", "error", err)
+		rn.cfg.Log.Warn("cannot record drill events", "error", err)
 	}
 }

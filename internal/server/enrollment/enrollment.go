@@ -19,7 +19,9 @@ import (
 // CA signs identity certificates.
 type CA interface {
 	Sign(csrPEM []byte, id identity.ID, opts ...identity.SignOption) ([]byte, error)
+	// Bundle returns the CA certificate as PEM.
 	Bundle() []byte
+	// Fingerprint returns the SHA-256 hash of the CA's public key, in hex.
 	Fingerprint() string
 	TrustDomain() string
 }

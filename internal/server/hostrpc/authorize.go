@@ -110,14 +110,14 @@ func (s *Server) acceptInstanceLocked(entry *hostEntry, inst fleet.Instance, tok
 	return false
 }
 
-func (a *hostEntry) forgetRejectedInstance(id string) {
-	a.rejected = slices.DeleteFunc(a.rejected, func(i fleet.Instance) bool { return i.ID == id })
+func (e *hostEntry) forgetRejectedInstance(id string) {
+	e.rejected = slices.DeleteFunc(e.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
 // slotIsFull reports whether accepting inst would exceed the limit on running processes in its slot.
-func (a *hostEntry) slotIsFull(inst fleet.Instance) bool {
+func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
 	others := 0
-	for id, t := range a.instances {
+	for id, t := range e.instances {
 		if id != inst.ID && t.Slot == inst.Slot && t.State != fleet.InstanceExited {
 			others++
 		}
@@ -139,7 +139,7 @@ func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
 	if signer == nil {
 		return
 	}
-	if m.GetError() != "" && !f.server.runsService(f.host, serviceName) {
+	if m.GetError() != "" && !f.server.hostRunsService(f.host, serviceName) {
 		m.Error = "" // an error ends the request for all hosts
 	}
 	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
@@ -152,7 +152,7 @@ func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
 	})
 }
 
-func (s *Server) runsService(host, serviceName string) bool {
+func (s *Server) hostRunsService(host, serviceName string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {

@@ -51,8 +51,8 @@ func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service
 	})
 }
 
-// Release tells a host that is waiting to shut down that it may now exit.
-func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+// PermitExit tells a host that is waiting to shut down that it may now exit.
+func (s *Server) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
 	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch:   wire.EpochProto(e),
 		Command: &pb.HostCommand_Release{Release: &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}},

@@ -35,7 +35,7 @@ func TestShutdown_HostWaitsForRelease(t *testing.T) {
 	}
 	end()
 	p.await(t, "the shutdown notice", func(st fleet.HostState) bool { return st.Leaving && st.Connected && !st.Left })
-	if err := p.Release(t.Context(), epoch, "alpha", service.ExitPermission{Empty: true}); err != nil {
+	if err := p.PermitExit(t.Context(), epoch, "alpha", service.ExitPermission{Empty: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-ended; err != nil {

@@ -152,13 +152,13 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 }
 
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
-func (a *hostEntry) clearInstances(now time.Time) {
-	for id, t := range a.instances {
+func (e *hostEntry) clearInstances(now time.Time) {
+	for id, t := range e.instances {
 		if t.State == fleet.InstanceExited {
-			a.exited[id] = now
+			e.exited[id] = now
 		}
 	}
-	clear(a.instances)
+	clear(e.instances)
 }
 
 func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
@@ -173,7 +173,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 }
 
 // strandedCredits sums the credits reserved for each disconnected gateway. It returns nil if none.
-func strandedCredits(list []*pb.StrandedCredits) map[string]int {
+func strandedCredits(list []*pb.InstanceStrandedCredits) map[string]int {
 	var out map[string]int
 	for _, a := range list {
 		if out == nil {
@@ -201,24 +201,24 @@ func (s *Server) collectStates(stateOf func(*hostEntry, time.Time) fleet.HostSta
 }
 
 // summary returns the host's state without its instance lists.
-func (a *hostEntry) summary(now time.Time) fleet.HostState {
+func (e *hostEntry) summary(now time.Time) fleet.HostState {
 	return fleet.HostState{
-		Host: a.host, Connected: a.conn != nil, SinceLastSeen: now.Sub(a.lastSeen), Reported: a.reported,
-		Leaving: a.leaving, Left: a.left, FreeBytes: a.capacity.GetFreeBytes(), UnschedulableReason: a.capacity.GetUnschedulableReason(),
-		FullReports: a.fullReports,
+		Host: e.host, Connected: e.conn != nil, SinceLastSeen: now.Sub(e.lastSeen), Reported: e.reported,
+		Leaving: e.leaving, Left: e.left, FreeBytes: e.capacity.GetFreeBytes(), UnschedulableReason: e.capacity.GetUnschedulableReason(),
+		FullReports: e.fullReports,
 	}
 }
 
-func (a *hostEntry) state(now time.Time) fleet.HostState {
-	st := a.summary(now)
-	st.Instances = make([]fleet.Instance, 0, len(a.instances))
-	st.RecentlyExited = slices.Sorted(maps.Keys(a.exited))
-	st.Rejected = slices.Clone(a.rejected)
+func (e *hostEntry) state(now time.Time) fleet.HostState {
+	st := e.summary(now)
+	st.Instances = make([]fleet.Instance, 0, len(e.instances))
+	st.RecentlyExited = slices.Sorted(maps.Keys(e.exited))
+	st.Rejected = slices.Clone(e.rejected)
 	until := now
 	if !st.Connected || st.SinceLastSeen > livenessGrace {
-		until = a.lastSeen
+		until = e.lastSeen
 	}
-	for _, t := range a.instances {
+	for _, t := range e.instances {
 		in := t.Instance
 		if in.State == fleet.InstanceLive {
 			in.LiveFor += max(until.Sub(t.reportedAt), 0)
@@ -247,8 +247,8 @@ func (s *Server) CachedLister() CachedLister { return CachedLister{s} }
 
 // States returns every host's state, like [Server.States], but caches a host's instances until its
 // next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
-func (s CachedLister) States() []fleet.HostState {
-	return s.server.collectStates(func(a *hostEntry, now time.Time) fleet.HostState {
+func (l CachedLister) States() []fleet.HostState {
+	return l.server.collectStates(func(a *hostEntry, now time.Time) fleet.HostState {
 		if a.snapshot == nil {
 			st := a.state(now)
 			a.snapshot = &instanceSnapshot{st.Instances, st.RecentlyExited}
@@ -260,4 +260,4 @@ func (s CachedLister) States() []fleet.HostState {
 }
 
 // Changed returns a channel that is closed when a host's state next changes.
-func (s CachedLister) Changed() <-chan struct{} { return s.server.Changed() }
+func (l CachedLister) Changed() <-chan struct{} { return l.server.Changed() }

@@ -15,8 +15,8 @@ import (
 )
 
 // Register adds the instance registration and endpoint lookup APIs, used by applications, to s.
-func (w *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI) {
-	server := workloadServer{proxy: w, registry: registry, resolver: resolver}
+func (px *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI) {
+	server := workloadServer{proxy: px, registry: registry, resolver: resolver}
 	fairleadv1.RegisterRegistryServiceServer(s, server)
 	fairleadv1.RegisterResolveServiceServer(s, server)
 }
@@ -31,20 +31,20 @@ type workloadServer struct {
 	resolver *api.ResolveAPI
 }
 
-func (r workloadServer) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-	return serveOrForward(ctx, r.proxy, m, r.registry.Register)
+func (s workloadServer) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.registry.Register)
 }
 
-func (r workloadServer) RenewLease(ctx context.Context, m *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
-	return serveOrForward(ctx, r.proxy, m, r.registry.RenewLease)
+func (s workloadServer) RenewLease(ctx context.Context, m *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.registry.RenewLease)
 }
 
-func (r workloadServer) Deregister(ctx context.Context, m *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
-	return serveOrForward(ctx, r.proxy, m, r.registry.Deregister)
+func (s workloadServer) Deregister(ctx context.Context, m *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.registry.Deregister)
 }
 
-func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
-	return serveOrForward(ctx, r.proxy, m, r.resolver.Resolve)
+func (s workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.resolver.Resolve)
 }
 
 type unaryHandler[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)

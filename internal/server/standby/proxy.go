@@ -53,12 +53,12 @@ func NewProxy(cfg Config) *Proxy {
 }
 
 // Close closes idle connections to the leader.
-func (w *Proxy) Close() { w.transport.CloseIdleConnections() }
+func (px *Proxy) Close() { px.transport.CloseIdleConnections() }
 
 // dial connects to the leader with this replica's control-plane certificate. No other role may make
 // requests on behalf of another caller.
-func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	cfg := w.cfg.TLS()
+func (px *Proxy) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	cfg := px.cfg.TLS()
 	cfg.NextProtos = []string{"h2", "http/1.1"}
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(ctx, network, address)
 }
@@ -103,16 +103,16 @@ var leaderOnlyProcedures = map[string]bool{
 
 // Wrap returns a handler that forwards leader-only requests while this replica is a standby. It
 // passes all other requests to localHandler.
-func (w *Proxy) Wrap(localHandler http.Handler) http.Handler {
+func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
-		if !leaderOnly || !w.cfg.IsStandby() {
+		if !leaderOnly || !px.cfg.IsStandby() {
 			localHandler.ServeHTTP(rw, r)
 			return
 		}
-		leader := w.cfg.Leader()
+		leader := px.cfg.Leader()
 		if leader.Address == "" || r.Header.Get(forwardedHeader) != "" {
-			w.writeLeaderRequiredError(rw, r, errors.New(DescribeLeader(leader)))
+			px.writeLeaderRequiredError(rw, r, errors.New(DescribeLeader(leader)))
 			return
 		}
 		if !streaming {
@@ -120,27 +120,27 @@ func (w *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			defer cancel()
 			r = r.WithContext(ctx)
 		}
-		w.reverseProxyTo(leader.Address).ServeHTTP(rw, r)
+		px.reverseProxyTo(leader.Address).ServeHTTP(rw, r)
 	})
 }
 
-func (w *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
+func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
-			p.Out.Header.Set(forwardedHeader, w.cfg.Name)
+			p.Out.Header.Set(forwardedHeader, px.cfg.Name)
 			p.Out.Header.Set(rpcauth.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
 		},
-		Transport: w.transport, FlushInterval: -1,
+		Transport: px.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {
-			w.writeLeaderRequiredError(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
+			px.writeLeaderRequiredError(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
 		},
 	}
 }
 
-func (w *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Request, cause error) {
+func (px *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Request, cause error) {
 	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, rollout history and events still work",
 		"this request requires the leader: %w", cause)
 	// The write fails only if the client has disconnected.
-	_ = w.errorWriter.Write(rw, r, errcode.ToConnect(err))
+	_ = px.errorWriter.Write(rw, r, errcode.ToConnect(err))
 }

@@ -19,23 +19,23 @@ type Reader struct {
 }
 
 // ServiceAlerts returns a service's deployment and discovery alerts.
-func (l Reader) ServiceAlerts(name string) []alert.Alert {
-	return append(l.Controller.ServiceAlerts(name), l.Discovery.ServiceAlerts(name)...)
+func (r Reader) ServiceAlerts(name string) []alert.Alert {
+	return append(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name)...)
 }
 
 // Alerts returns the alerts that concern the whole cluster or this replica.
-func (l Reader) Alerts() []alert.Alert {
-	out := alert.List(append(l.Controller.Alerts(), l.Discovery.Alerts()...))
-	if l.Suspended() {
+func (r Reader) Alerts() []alert.Alert {
+	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
+	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
-	} else if !l.Leading() {
-		info := l.Leader()
+	} else if !r.Leading() {
+		info := r.Leader()
 		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}})
 	}
-	if disk, ok := l.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
+	if disk, ok := r.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
 		out.Add("StoreFull", "The store's disk is full. Only deletions and route rollbacks are accepted until you free space.")
 	}
-	if st, ok := l.Store.(interface{ Health() error }); ok {
+	if st, ok := r.Store.(interface{ Health() error }); ok {
 		if err := st.Health(); err != nil {
 			out.Add("StoreUnhealthy", "The store is unhealthy: {error}", err)
 		}

@@ -83,20 +83,20 @@ type faultInjectingStore struct {
 }
 
 // Apply commits a transaction with any planned fault. Host, gateway and leader records are exempt.
-func (w *faultInjectingStore) Apply(ctx context.Context, a store.Transaction) (res store.Result, err error) {
-	name := w.process.injector.transactionName(a)
+func (s *faultInjectingStore) Apply(ctx context.Context, a store.Transaction) (res store.Result, err error) {
+	name := s.process.injector.transactionName(a)
 	fn := func() error {
-		if w.process.Crashed() {
+		if s.process.Crashed() {
 			return ErrCrashed
 		}
-		res, err = w.Store.Apply(ctx, a)
+		res, err = s.Store.Apply(ctx, a)
 		return err
 	}
 	if name == "" {
 		err = fn()
 		return res, err
 	}
-	err = w.process.callWithFault(name, writeFaults, fn)
+	err = s.process.callWithFault(name, writeFaults, fn)
 	return res, err
 }
 
@@ -131,39 +131,39 @@ func stableTransactionName(tx store.Transaction) string {
 	return "apply " + strings.Join(names[:min(len(names), 4)], "+")
 }
 
-func (w *faultInjectingStore) Get(ctx context.Context, k store.Key) (d store.Document, err error) {
+func (s *faultInjectingStore) Get(ctx context.Context, k store.Key) (d store.Document, err error) {
 	fn := func() error {
-		d, err = w.Store.Get(ctx, k)
+		d, err = s.Store.Get(ctx, k)
 		return err
 	}
 	if k.Kind == leader.Kind {
 		err = fn()
 		return d, err
 	}
-	err = w.process.callWithFault("get "+k.Kind+" "+stripULIDs(k.Name), readFaults, fn)
+	err = s.process.callWithFault("get "+k.Kind+" "+stripULIDs(k.Name), readFaults, fn)
 	return d, err
 }
 
-func (w *faultInjectingStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
-	err = w.process.callWithFault("list "+q.Kind, readFaults, func() error {
-		list, sequence, err = w.Store.List(ctx, q)
+func (s *faultInjectingStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
+	err = s.process.callWithFault("list "+q.Kind, readFaults, func() error {
+		list, sequence, err = s.Store.List(ctx, q)
 		return err
 	})
 	return list, sequence, err
 }
 
-func (w *faultInjectingStore) Watch(ctx context.Context, from uint64) (out store.Watcher, err error) {
-	err = w.process.callWithFault("watch", readFaults, func() error {
-		out, err = w.Store.Watch(ctx, from)
+func (s *faultInjectingStore) Watch(ctx context.Context, from uint64) (out store.Watcher, err error) {
+	err = s.process.callWithFault("watch", readFaults, func() error {
+		out, err = s.Store.Watch(ctx, from)
 		return err
 	})
-	if err == nil && w.process.faultsInReports {
-		out = &faultInjectingWatcher{Watcher: out, process: w.process}
+	if err == nil && s.process.faultsInReports {
+		out = &faultInjectingWatcher{Watcher: out, process: s.process}
 	}
 	return out, err
 }
 
-func (w *faultInjectingStore) Close() error { return nil }
+func (s *faultInjectingStore) Close() error { return nil }
 
 // Hosts returns h with faults injected into its commands and reports.
 func (p *Process) Hosts(h controller.Hosts) controller.Hosts {
@@ -176,24 +176,24 @@ type faultInjectingHosts struct {
 	reports *reportFilter[fleet.HostState]
 }
 
-func (w *faultInjectingHosts) States() []fleet.HostState {
-	if !w.process.faultsInReports {
-		return w.Hosts.States()
+func (h *faultInjectingHosts) States() []fleet.HostState {
+	if !h.process.faultsInReports {
+		return h.Hosts.States()
 	}
-	return w.reports.filter(w.Hosts.States())
+	return h.reports.filter(h.Hosts.States())
 }
 
 // runInSlotOrder waits for earlier commands to the same slot, and then runs fn with any fault planned
 // for callName. A delayed command takes effect even after ctx is done.
-func (w *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error) error {
+func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error) error {
 	errc := make(chan error, 1)
-	previous, done := w.process.enqueueCommand(slot)
+	previous, done := h.process.enqueueCommand(slot)
 	go func() {
 		defer done()
 		if previous != nil {
 			<-previous
 		}
-		errc <- w.process.commandWithFault(callName, commandFaults, func() error { return fn(context.WithoutCancel(ctx)) }, done)
+		errc <- h.process.commandWithFault(callName, commandFaults, func() error { return fn(context.WithoutCancel(ctx)) }, done)
 	}()
 	select {
 	case err := <-errc:
@@ -203,23 +203,23 @@ func (w *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot
 	}
 }
 
-func (w *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
-	return w.runInSlotOrder(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
-		return w.Hosts.Prepare(ctx, e, host, revision, t)
+func (h *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
+	return h.runInSlotOrder(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
+		return h.Hosts.Prepare(ctx, e, host, revision, t)
 	})
 }
 
-func (w *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
-	return w.runInSlotOrder(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return w.Hosts.Assign(ctx, e, host, a) })
+func (h *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+	return h.runInSlotOrder(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) })
 }
 
-func (w *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
-	return w.runInSlotOrder(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return w.Hosts.Stop(ctx, e, host, s) })
+func (h *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+	return h.runInSlotOrder(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return h.Hosts.Stop(ctx, e, host, s) })
 }
 
-// Release permits a host that is shutting down to exit, subject to injected faults.
-func (w *faultInjectingHosts) Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
-	return w.runInSlotOrder(ctx, "release "+host, host, func(ctx context.Context) error { return w.Hosts.Release(ctx, e, host, r) })
+// PermitExit permits a host that is shutting down to exit, subject to injected faults.
+func (h *faultInjectingHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+	return h.runInSlotOrder(ctx, "release "+host, host, func(ctx context.Context) error { return h.Hosts.PermitExit(ctx, e, host, r) })
 }
 
 // Gateways returns g with faults injected into route publication and gateway reports.
@@ -233,35 +233,35 @@ type faultInjectingGateways struct {
 	reports *reportFilter[routing.GatewayState]
 }
 
-func (w *faultInjectingGateways) States() []routing.GatewayState {
-	if !w.process.faultsInReports {
-		return w.Gateways.States()
+func (g *faultInjectingGateways) States() []routing.GatewayState {
+	if !g.process.faultsInReports {
+		return g.Gateways.States()
 	}
-	return w.reports.filter(w.Gateways.States())
+	return g.reports.filter(g.Gateways.States())
 }
 
 // Offer sends t to the gateways, subject to injected faults. It does not block, even for a delay.
-func (w *faultInjectingGateways) Offer(t *routetable.Table) {
-	if w.process.Crashed() {
+func (g *faultInjectingGateways) Offer(t *routetable.Table) {
+	if g.process.Crashed() {
 		return
 	}
-	f, delay := w.process.injector.faultForCall(w.process.number, "offer", publishFaults)
+	f, delay := g.process.injector.faultForCall(g.process.number, "offer", publishFaults)
 	switch f {
 	case CrashBefore:
-		w.process.Crash()
+		g.process.Crash()
 	case CrashAfter:
-		w.Gateways.Offer(t)
-		w.process.Crash()
+		g.Gateways.Offer(t)
+		g.process.Crash()
 	case Twice:
-		w.Gateways.Offer(t)
-		w.Gateways.Offer(t)
+		g.Gateways.Offer(t)
+		g.Gateways.Offer(t)
 	case Late:
 		time.AfterFunc(delay, func() {
-			if !w.process.Crashed() {
-				w.Gateways.Offer(t)
+			if !g.process.Crashed() {
+				g.Gateways.Offer(t)
 			}
 		})
 	default:
-		w.Gateways.Offer(t)
+		g.Gateways.Offer(t)
 	}
 }

@@ -19,10 +19,10 @@ type Caller struct {
 	start time.Time
 
 	// Guarded by the Sim's lock.
-	ticks     int64
-	routers   map[string]*router // keyed by gateway name
-	instances map[string]*offeredInstance
-	responses map[string]int // keyed by revision
+	ticks           int64
+	queuesByGateway map[string]*gatewayQueues // keyed by gateway name
+	instances       map[string]*announcedInstance
+	responses       map[string]int // keyed by revision
 }
 
 // CallerConfig specifies the service to call and the invariants to check.
@@ -44,8 +44,8 @@ const (
 	firstByteTimeout   = time.Minute
 )
 
-// offeredInstance is an instance that its host has announced to the gateways as able to serve.
-type offeredInstance struct {
+// announcedInstance is an instance that its host has announced to the gateways as able to serve.
+type announcedInstance struct {
 	fleet.Instance
 	group     string // its request group
 	withdrawn bool   // it accepts no new requests
@@ -55,20 +55,20 @@ type offeredInstance struct {
 func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := &Caller{cfg: cfg, sim: s, start: time.Now(), routers: map[string]*router{}, instances: map[string]*offeredInstance{}, responses: map[string]int{}}
+	c := &Caller{cfg: cfg, sim: s, start: time.Now(), queuesByGateway: map[string]*gatewayQueues{}, instances: map[string]*announcedInstance{}, responses: map[string]int{}}
 	s.caller = c
 	return c
 }
 
 func (c *Caller) sinceStart() time.Duration { return time.Since(c.start) }
 
-// syncRouter applies a running gateway's route table to its router, and returns the router. It
-// creates the router if necessary.
-func (c *Caller) syncRouter(g *Gateway) *router {
-	r := c.routers[g.name]
+// syncQueues applies a running gateway's route table to its request queues, and returns them. It
+// creates them if necessary.
+func (c *Caller) syncQueues(g *Gateway) *gatewayQueues {
+	r := c.queuesByGateway[g.name]
 	if r == nil {
-		r = &router{caller: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
-		c.routers[g.name] = r
+		r = &gatewayQueues{caller: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
+		c.queuesByGateway[g.name] = r
 		for _, id := range slices.Sorted(maps.Keys(c.instances)) {
 			if p := c.instances[id]; !p.withdrawn {
 				r.addInstance(p)
@@ -80,7 +80,7 @@ func (c *Caller) syncRouter(g *Gateway) *router {
 }
 
 // addInstance adds an instance to its request queue, so that waiting and future requests can use it.
-func (r *router) addInstance(p *offeredInstance) {
+func (r *gatewayQueues) addInstance(p *announcedInstance) {
 	_, cs := r.queueForGroup(p.group).AddCredits(p.ID, p.Revision, p.RevisionUID, creditsPerInstance)
 	r.execute(p.group, cs)
 }
@@ -88,14 +88,14 @@ func (r *router) addInstance(p *offeredInstance) {
 // syncRouterLocked makes simulated requests follow the gateway's current route table.
 func (g *Gateway) syncRouterLocked() {
 	if c := g.sim.caller; c != nil && !g.down {
-		c.syncRouter(g)
+		c.syncQueues(g)
 	}
 }
 
 // dropRequestsLocked discards the gateway's queued and in-flight requests.
 func (g *Gateway) dropRequestsLocked() {
 	if c := g.sim.caller; c != nil {
-		delete(c.routers, g.name)
+		delete(c.queuesByGateway, g.name)
 	}
 }
 
@@ -109,7 +109,7 @@ func (c *Caller) Tick(slowRequestTicks int64) {
 		if g.down {
 			continue
 		}
-		r := c.syncRouter(g)
+		r := c.syncQueues(g)
 		r.tick()
 		if reason := c.describeOverdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.downtimeAllowed() {
 			c.violationf("%s", reason)
@@ -146,8 +146,8 @@ func (c *Caller) downtimeAllowed() bool {
 func (c *Caller) DescribeOverdue() string {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		if reason := c.describeOverdueLocked(c.routers[name]); reason != "" {
+	for _, name := range slices.Sorted(maps.Keys(c.queuesByGateway)) {
+		if reason := c.describeOverdueLocked(c.queuesByGateway[name]); reason != "" {
 			return reason
 		}
 	}
@@ -155,7 +155,7 @@ func (c *Caller) DescribeOverdue() string {
 }
 
 // describeOverdueLocked describes a request that has been queued at r for too long, or returns "".
-func (c *Caller) describeOverdueLocked(r *router) string {
+func (c *Caller) describeOverdueLocked(r *gatewayQueues) string {
 	for _, a := range r.waiting { // in order of arrival
 		if a.done || a.instance != nil {
 			continue
@@ -170,7 +170,7 @@ func (c *Caller) describeOverdueLocked(r *router) string {
 
 // recordDispatch marks req as in flight to the instance named in grant. It reports a violation if
 // that instance should not have received the request.
-func (c *Caller) recordDispatch(r *router, req *request, grant dispatch.Command) {
+func (c *Caller) recordDispatch(r *gatewayQueues, req *request, grant dispatch.Command) {
 	req.instance, req.rules, req.endTick = grant.Instance, grant.Rules, c.ticks+req.durationTicks
 	p := c.instances[req.instance.ID]
 	if p == nil || p.withdrawn {
@@ -182,7 +182,7 @@ func (c *Caller) recordDispatch(r *router, req *request, grant dispatch.Command)
 		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, req.group, req.instance.Revision, req.rules.VersionText)
 	}
 	if c.cfg.Exclusive {
-		for _, other := range c.routers {
+		for _, other := range c.queuesByGateway {
 			for _, b := range other.inFlight {
 				if !b.done && b.instance.Revision != req.instance.Revision {
 					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, req.instance.Revision, b.instance.Revision, other.gateway)
@@ -196,7 +196,7 @@ func (c *Caller) recordDispatch(r *router, req *request, grant dispatch.Command)
 
 // allows reports whether the current route lets inst serve the request group. It does not use
 // dispatch.Rules, because that is the code under test.
-func (r *router) allows(group string, inst fleet.Instance) bool {
+func (r *gatewayQueues) allows(group string, inst fleet.Instance) bool {
 	found := false
 	for _, s := range r.route.Splits {
 		if s.Group != group {
@@ -210,7 +210,7 @@ func (r *router) allows(group string, inst fleet.Instance) bool {
 	return found && !r.route.Deleted
 }
 
-func (c *Caller) recordResponse(r *router, req *request) {
+func (c *Caller) recordResponse(r *gatewayQueues, req *request) {
 	if p := c.instances[req.instance.ID]; p == nil {
 		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, req.instance.ID, req.instance.Revision)
 	}
@@ -219,14 +219,14 @@ func (c *Caller) recordResponse(r *router, req *request) {
 
 // checkRejection reports a violation if the gateway should not have rejected req. freeCredits is the
 // number of unused credits in its request group.
-func (c *Caller) checkRejection(r *router, req *request, reason dispatch.Reason, freeCredits int) {
+func (c *Caller) checkRejection(r *gatewayQueues, req *request, reason dispatch.Reason, freeCredits int) {
 	if freeCredits > 0 && !req.late || !c.cfg.Exclusive && !c.downtimeAllowed() {
 		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, req.group, reason, freeCredits)
 	}
 }
 
 // failUnrouted fails a request that has no route. That is a violation unless downtime is allowed.
-func (c *Caller) failUnrouted(r *router, req *request) {
+func (c *Caller) failUnrouted(r *gatewayQueues, req *request) {
 	req.done = true
 	if !c.downtimeAllowed() {
 		c.violationf("gateway %s has no route for a request", r.gateway)
@@ -240,10 +240,10 @@ func (c *Caller) OnOffer(inst fleet.Instance, group string) {
 	if inst.Service != c.cfg.Service {
 		return
 	}
-	p := &offeredInstance{Instance: inst, group: group}
+	p := &announcedInstance{Instance: inst, group: group}
 	c.instances[inst.ID] = p
-	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		c.routers[name].addInstance(p)
+	for _, name := range slices.Sorted(maps.Keys(c.queuesByGateway)) {
+		c.queuesByGateway[name].addInstance(p)
 	}
 }
 
@@ -256,8 +256,8 @@ func (c *Caller) OnWithdraw(instance string) {
 		return
 	}
 	p.withdrawn = true
-	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		r := c.routers[name]
+	for _, name := range slices.Sorted(maps.Keys(c.queuesByGateway)) {
+		r := c.queuesByGateway[name]
 		r.execute(p.group, r.queueForGroup(p.group).Terminate(instance))
 	}
 }
@@ -272,8 +272,8 @@ func (c *Caller) OnExit(instance string, drainTime time.Duration) {
 		return
 	}
 	delete(c.instances, instance)
-	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
-		r := c.routers[name]
+	for _, name := range slices.Sorted(maps.Keys(c.queuesByGateway)) {
+		r := c.queuesByGateway[name]
 		for _, a := range r.inFlight {
 			if a.done || a.instance.ID != instance {
 				continue
@@ -291,7 +291,7 @@ func (c *Caller) OnExit(instance string, drainTime time.Duration) {
 func (c *Caller) Busy(instance string) bool {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	for _, r := range c.routers {
+	for _, r := range c.queuesByGateway {
 		if r.countInFlight(instance) > 0 {
 			return true
 		}

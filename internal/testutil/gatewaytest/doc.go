@@ -12,5 +12,6 @@ import (
 type Publisher interface {
 	Offer(t *routetable.Table) // sends t to every gateway
 	States() []routing.GatewayState
+	// Changed returns a channel that is closed when the result of States next changes.
 	Changed() <-chan struct{}
 }

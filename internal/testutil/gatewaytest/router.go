@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// router runs one service's dispatch queues at a simulated gateway. It is guarded by the Sim's lock.
-type router struct {
+// gatewayQueues runs one service's dispatch queues at a simulated gateway. It is guarded by the Sim's lock.
+type gatewayQueues struct {
 	caller    *Caller
 	gateway   string
 	table     *routetable.Table
@@ -36,18 +36,18 @@ type request struct {
 	late          bool // a route change requeued it after its deadline
 }
 
-func (r *router) queueForGroup(group string) *dispatch.Queue {
-	q := r.queues[group]
+func (r *gatewayQueues) queueForGroup(requestGroup string) *dispatch.Queue {
+	q := r.queues[requestGroup]
 	if q == nil {
 		q = dispatch.NewQueue()
 		q.SetRandom(rand.NewPCG(1, 1))
-		r.queues[group] = q
+		r.queues[requestGroup] = q
 	}
 	return q
 }
 
 // apply switches to route table t, if it is new, and requeues waiting requests that t reroutes.
-func (r *router) apply(t *routetable.Table) {
+func (r *gatewayQueues) apply(t *routetable.Table) {
 	if t == nil || t == r.table {
 		return
 	}
@@ -75,7 +75,7 @@ func (r *router) apply(t *routetable.Table) {
 
 // enqueue chooses a request group for req by the route's traffic split, and adds req to its queue.
 // isRequeue is true if a route change removed req from another queue.
-func (r *router) enqueue(req *request, isRequeue bool) {
+func (r *gatewayQueues) enqueue(req *request, isRequeue bool) {
 	at := -1
 	if r.chooser != nil {
 		at = r.chooser.Choose("", uint32(req.number)*0x9E3779B1)
@@ -97,7 +97,7 @@ func (r *router) enqueue(req *request, isRequeue bool) {
 }
 
 // execute dispatches, rejects or requeues requests as commanded by the request group's queue.
-func (r *router) execute(group string, commands []dispatch.Command) {
+func (r *gatewayQueues) execute(group string, commands []dispatch.Command) {
 	for _, c := range slices.Clone(commands) {
 		switch c.Verb {
 		case dispatch.Grant:
@@ -113,7 +113,7 @@ func (r *router) execute(group string, commands []dispatch.Command) {
 }
 
 // tick completes requests whose simulated duration is over, and expires those queued too long.
-func (r *router) tick() {
+func (r *gatewayQueues) tick() {
 	inFlight := r.inFlight
 	r.inFlight = nil
 	for _, req := range inFlight {
@@ -137,7 +137,7 @@ func (r *router) tick() {
 	}
 }
 
-func (r *router) countInFlight(instance string) int {
+func (r *gatewayQueues) countInFlight(instance string) int {
 	n := 0
 	for _, req := range r.inFlight {
 		if !req.done && req.instance.ID == instance {

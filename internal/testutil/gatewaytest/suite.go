@@ -31,7 +31,9 @@ type GatewayUnderTest interface {
 	Table() *routetable.Table
 	Stop()
 	Start()
+	// Partition drops all traffic between the gateway and the controllers.
 	Partition()
+	// Heal ends the network partition.
 	Heal()
 	CorruptRoute(service string, edit func(routetable.Route) routetable.Route) // the gateway must be stopped
 	FailPersist(err error)                                                     // makes disk writes fail; nil undoes this

@@ -144,7 +144,7 @@ func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 func (h *history) checkStepDone(e event.Event, operation, step string) error {
 	switch {
 	case operation == "deploy":
-		return h.checkDeployStep(e, slices.Index(deploySteps[:], step))
+		return h.recordDeployStep(e, slices.Index(deploySteps[:], step))
 	case operation == "traffic" && step == "record":
 		return h.recordServingRevisions(e)
 	case operation == "collect" && e.Details["collected"] != "":
@@ -153,9 +153,10 @@ func (h *history) checkStepDone(e event.Event, operation, step string) error {
 	return nil
 }
 
-func (h *history) checkDeployStep(e event.Event, stepIndex int) error {
+// recordDeployStep records a completed deploy step. It fails if the step is out of order.
+func (h *history) recordDeployStep(e event.Event, stepIndex int) error {
 	if stepIndex == 0 {
-		return h.checkNewRevision(e)
+		return h.recordNewRevision(e)
 	}
 	d, err := h.activeDeploy(e)
 	if d == nil {
@@ -181,7 +182,9 @@ func (h *history) checkDeployStep(e event.Event, stepIndex int) error {
 	return nil
 }
 
-func (h *history) checkNewRevision(e event.Event) error {
+// recordNewRevision records the start of a deploy. It fails if the revision number does not
+// exceed all earlier ones, or if the generation is not newer than the service's last deletion.
+func (h *history) recordNewRevision(e event.Event) error {
 	n, err := strconv.Atoi(e.Revision[strings.LastIndexByte(e.Revision, '-')+1:])
 	switch {
 	case err != nil:

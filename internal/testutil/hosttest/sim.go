@@ -198,8 +198,8 @@ func (s *Sim) Stop(ctx context.Context, epoch view.Epoch, hostName string, st se
 	return s.sendAndWait(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 
-// Release tells a host that is shutting down that it may stop its remaining instances and exit.
-func (s *Sim) Release(ctx context.Context, epoch view.Epoch, hostName string, r service.ExitPermission) error {
+// PermitExit tells a host that is shutting down that it may stop its remaining instances and exit.
+func (s *Sim) PermitExit(ctx context.Context, epoch view.Epoch, hostName string, r service.ExitPermission) error {
 	kind := "release"
 	if r.Empty {
 		kind = "release empty"

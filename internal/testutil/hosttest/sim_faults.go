@@ -54,7 +54,8 @@ func (s *Sim) Crash(hostName string) {
 	})
 }
 
-// StartShutdown starts a host's graceful shutdown, as SIGTERM does. Release or FinishShutdown completes it.
+// StartShutdown starts a host's graceful shutdown, as SIGTERM does. PermitExit or FinishShutdown
+// completes it.
 func (s *Sim) StartShutdown(hostName string) {
 	s.updateHost(hostName, func(h *simHost) { h.leaving = true })
 }

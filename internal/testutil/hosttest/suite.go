@@ -13,11 +13,16 @@ import (
 // Hosts is the interface under test, through which the controller manages hosts.
 type Hosts interface {
 	States() []fleet.HostState
+	// Changed returns a channel that is closed when the result of States next changes.
 	Changed() <-chan struct{}
+	// Prepare asks a host to fetch a revision's artifact and check that its command can run.
 	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
+	// Assign asks a host to start the assigned instance and keep it running.
 	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	// Stop asks a host to drain and stop a slot's instances.
 	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
-	Release(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
+	// PermitExit tells a host that is waiting to shut down that it may now exit.
+	PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
 }
 
 // Program names a test workload. Every Harness must support the following programs.

@@ -30,9 +30,9 @@ type requestHistory struct {
 	outlier.Counts
 	consecutive  uint32 // failures since the last success
 	ejected      bool
-	ejectedUntil time.Duration // when the current ejection expires
+	ejectedUntil time.Duration // gateway uptime at which the current ejection expires
 	ejections    int           // consecutive ejections
-	restoredAt   time.Duration // when the last ejection expired
+	restoredAt   time.Duration // gateway uptime at which the last ejection expired
 }
 
 // failing reports whether the instance is a candidate for ejection.
@@ -43,14 +43,14 @@ func (r *requestHistory) failing() bool {
 // EvaluateOutliers records one second of request results, keyed by instance ID, and ends expired
 // ejections. If the gateway is disconnected from the control plane, it also ejects failing instances.
 // The caller must execute the returned commands.
-func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, now time.Duration) (ejections []Ejection, commands []Command) {
+func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, uptime time.Duration) (ejections []Ejection, commands []Command) {
 	q.resetCommands()
 	if len(results) == 0 && len(q.histories) == 0 {
 		return nil, nil
 	}
-	changed := q.updateHistories(results, now)
+	changed := q.updateHistories(results, uptime)
 	if disconnected { // otherwise the control plane decides, and needs the outcomes to do so
-		ejections = q.ejectOutliers(now)
+		ejections = q.ejectOutliers(uptime)
 	}
 	if len(ejections) > 0 || changed {
 		q.updateSelectable()
@@ -60,7 +60,7 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 
 // updateHistories adds one second of request results to each instance's success and failure counts.
 // It also restores the instances whose ejection has expired, and reports whether there were any.
-func (q *Queue) updateHistories(results map[string]Results, now time.Duration) (restored bool) {
+func (q *Queue) updateHistories(results map[string]Results, uptime time.Duration) (restored bool) {
 	for _, r := range q.histories {
 		r.Counts = r.Decayed()
 	}
@@ -79,11 +79,11 @@ func (q *Queue) updateHistories(results map[string]Results, now time.Duration) (
 		}
 	}
 	for id, r := range q.histories {
-		if r.ejected && now >= r.ejectedUntil {
-			*r = requestHistory{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
+		if r.ejected && uptime >= r.ejectedUntil {
+			*r = requestHistory{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: uptime} // one more failure ejects it again
 			restored = true
 		}
-		expired := r.Total() < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
+		expired := r.Total() < 0.5 && r.consecutive == 0 && uptime-r.restoredAt > ejectionDuration(r.ejections)
 		if q.instances[id] == nil || expired && !r.ejected {
 			delete(q.histories, id)
 		}
@@ -93,7 +93,7 @@ func (q *Queue) updateHistories(results map[string]Results, now time.Duration) (
 
 // ejectOutliers ejects instances that fail more than their peers, worst first. At most half of the
 // queue's instances are ejected, and never the last one.
-func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
+func (q *Queue) ejectOutliers(uptime time.Duration) (ejections []Ejection) {
 	active, ejected, sum := 0, 0, outlier.Counts{}
 	var candidates []string
 	for _, x := range q.Instances() {
@@ -122,13 +122,13 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 		if active <= 1 || ejected >= maxEjected || !r.WorseThan(others, int(r.consecutive), r.ejections) {
 			continue
 		}
-		if now-r.restoredAt > ejectionDuration(r.ejections) {
+		if uptime-r.restoredAt > ejectionDuration(r.ejections) {
 			r.ejections = 0
 		}
-		r.ejected, r.ejectedUntil = true, now+ejectionDuration(r.ejections)
+		r.ejected, r.ejectedUntil = true, uptime+ejectionDuration(r.ejections)
 		r.ejections++
 		active, ejected, sum = active-1, ejected+1, others
-		ejections = append(ejections, Ejection{id, r.ejectedUntil - now})
+		ejections = append(ejections, Ejection{id, r.ejectedUntil - uptime})
 	}
 	return ejections
 }

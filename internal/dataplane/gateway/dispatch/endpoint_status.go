@@ -57,13 +57,13 @@ func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]End
 // prefersZone reports whether instances in zone are used first. The service's policy must allow it.
 // To avoid overload, the zone's capacity (the sum of its instances' weights) must be at least that of
 // the average zone.
-func prefersZone(s *view.Service, group, zone string) bool {
-	if zone == "" || s.AnyZone || s.HealthIgnored(group, zone) {
+func prefersZone(s *view.Service, requestGroup, zone string) bool {
+	if zone == "" || s.AnyZone || s.HealthIgnored(requestGroup, zone) {
 		return false
 	}
 	total, zoneWeights := 0, map[string]int{}
 	for _, e := range s.Endpoints {
-		if e.InRotation() && !s.HealthIgnored(group, e.Zone) {
+		if e.InRotation() && !s.HealthIgnored(requestGroup, e.Zone) {
 			zoneWeights[e.Zone] += e.Weight
 			total += e.Weight
 		}
@@ -85,9 +85,9 @@ const FailOpenDelay = time.Second
 // FailOpen starts using unhealthy instances if a request has waited for [FailOpenDelay] and no
 // healthy instance has credits. This lasts until a healthy instance gets credits. The caller must
 // execute the returned commands.
-func (q *Queue) FailOpen(now time.Duration) []Command {
+func (q *Queue) FailOpen(uptime time.Duration) []Command {
 	q.resetCommands()
-	if q.failingOpen || q.waiting.n == 0 || now-q.waiting.head.Arrived < FailOpenDelay {
+	if q.failingOpen || q.waiting.n == 0 || uptime-q.waiting.head.Arrived < FailOpenDelay {
 		return nil
 	}
 	q.failingOpen = true

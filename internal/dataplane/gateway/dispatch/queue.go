@@ -78,22 +78,22 @@ func (q *Queue) SetRules(r *Rules) []Command {
 
 // Submit adds a new request. Unless it has to wait, the returned commands tell the caller to send it
 // to an instance, reject it or reroute it.
-func (q *Queue) Submit(r *Request, now time.Duration) []Command {
-	return q.enqueue(r, now, false)
+func (q *Queue) Submit(r *Request, uptime time.Duration) []Command {
+	return q.enqueue(r, uptime, false)
 }
 
 // Resubmit is like [Queue.Submit] for a retried or rerouted request. The request keeps its position
 // by arrival time and is exempt from the queue limit.
-func (q *Queue) Resubmit(r *Request, now time.Duration) []Command {
-	return q.enqueue(r, now, true)
+func (q *Queue) Resubmit(r *Request, uptime time.Duration) []Command {
+	return q.enqueue(r, uptime, true)
 }
 
-func (q *Queue) enqueue(r *Request, now time.Duration, retry bool) []Command {
+func (q *Queue) enqueue(r *Request, uptime time.Duration, retry bool) []Command {
 	q.resetCommands()
 	switch {
 	case q.rules == nil || !q.rules.AcceptsTag(r.Tag):
 		return q.appendCommand(Command{Verb: Reroute, Request: r})
-	case now >= r.Deadline:
+	case uptime >= r.Deadline:
 		return q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
 	case q.freeCredits > 0 && q.waiting.n == 0:
 		q.assign(r)
@@ -116,9 +116,9 @@ func (q *Queue) Cancel(r *Request) (wasQueued bool, commands []Command) {
 }
 
 // Expire rejects r if it is queued past its deadline. The caller must execute the returned commands.
-func (q *Queue) Expire(r *Request, now time.Duration) []Command {
+func (q *Queue) Expire(r *Request, uptime time.Duration) []Command {
 	q.resetCommands()
-	if !r.waiting || now < r.Deadline {
+	if !r.waiting || uptime < r.Deadline {
 		return nil
 	}
 	q.waiting.remove(r)

@@ -5,7 +5,7 @@ import "time"
 // Request is a queue entry. The caller allocates it and sets the exported fields. It may be reused
 // once it has left the queue.
 type Request struct {
-	// Arrived and Deadline use the caller's monotonic clock. The queue is ordered by Arrived.
+	// Arrived and Deadline are times since the gateway started. The queue is ordered by Arrived.
 	Arrived, Deadline time.Duration
 	// Tag is the traffic tag in the host name (TAG---HOST), or empty if routed by percentage.
 	Tag string

@@ -39,24 +39,24 @@ func newInFlightRequests(now func() time.Time) *inFlightRequests {
 }
 
 // add records an endpoint chosen for workload, and returns an ID for reporting the outcome.
-func (p *inFlightRequests) add(workload, service string, pick resolver.Pick) string {
+func (r *inFlightRequests) add(workload, service string, pick resolver.Pick) string {
 	id := rand.Text()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.byWorkload[workload] == nil {
-		p.byWorkload[workload] = list.New()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byWorkload[workload] == nil {
+		r.byWorkload[workload] = list.New()
 	}
-	p.open[id] = p.byWorkload[workload].PushBack(&inFlightRequest{id: id, workload: workload, service: service, pick: pick, pickedAt: p.now()})
-	if len(p.open) > maxInFlightRequests {
+	r.open[id] = r.byWorkload[workload].PushBack(&inFlightRequest{id: id, workload: workload, service: service, pick: pick, pickedAt: r.now()})
+	if len(r.open) > maxInFlightRequests {
 		// A program that never reports outcomes must not evict the picks of others.
-		p.dropLocked(p.largestBacklogLocked().Front())
+		r.dropLocked(r.largestBacklogLocked().Front())
 	}
 	return id
 }
 
 // largestBacklogLocked finds the program with the most in-flight requests, and returns them.
-func (p *inFlightRequests) largestBacklogLocked() (longest *list.List) {
-	for _, l := range p.byWorkload {
+func (r *inFlightRequests) largestBacklogLocked() (longest *list.List) {
+	for _, l := range r.byWorkload {
 		if longest == nil || l.Len() > longest.Len() {
 			longest = l
 		}
@@ -65,42 +65,42 @@ func (p *inFlightRequests) largestBacklogLocked() (longest *list.List) {
 }
 
 // take removes and returns the [Agent.Pick] result with the given ID, if it was issued to caller.
-func (p *inFlightRequests) take(caller, pickID string) (*inFlightRequest, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	e := p.open[pickID]
+func (r *inFlightRequests) take(caller, pickID string) (*inFlightRequest, bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	e := r.open[pickID]
 	if e == nil || e.Value.(*inFlightRequest).workload != caller {
 		return nil, false
 	}
-	return p.removeLocked(e), true
+	return r.removeLocked(e), true
 }
 
-func (p *inFlightRequests) removeLocked(e *list.Element) *inFlightRequest {
+func (r *inFlightRequests) removeLocked(e *list.Element) *inFlightRequest {
 	o := e.Value.(*inFlightRequest)
-	delete(p.open, o.id)
-	if p.byWorkload[o.workload].Remove(e); p.byWorkload[o.workload].Len() == 0 {
-		delete(p.byWorkload, o.workload)
+	delete(r.open, o.id)
+	if r.byWorkload[o.workload].Remove(e); r.byWorkload[o.workload].Len() == 0 {
+		delete(r.byWorkload, o.workload)
 	}
 	return o
 }
 
 // dropLocked discards the request in e, without affecting its endpoint's health.
-func (p *inFlightRequests) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
+func (r *inFlightRequests) dropLocked(e *list.Element) { r.removeLocked(e).pick.Done(resolver.Unknown) }
 
-func (p *inFlightRequests) dropAll() { p.dropOlderThan(math.MinInt64) }
+func (r *inFlightRequests) dropAll() { r.dropOlderThan(math.MinInt64) }
 
-func (p *inFlightRequests) dropOlderThan(maxAge time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, l := range p.byWorkload {
-		for e := l.Front(); e != nil && p.now().Sub(e.Value.(*inFlightRequest).pickedAt) > maxAge; e = l.Front() {
-			p.dropLocked(e)
+func (r *inFlightRequests) dropOlderThan(maxAge time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range r.byWorkload {
+		for e := l.Front(); e != nil && r.now().Sub(e.Value.(*inFlightRequest).pickedAt) > maxAge; e = l.Front() {
+			r.dropLocked(e)
 		}
 	}
 }
 
-func (p *inFlightRequests) len() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return len(p.open)
+func (r *inFlightRequests) len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.open)
 }

@@ -64,7 +64,7 @@ func (s *Server) tableToSend(gs *gatewayStream) (*routetable.Table, <-chan struc
 	if m := s.gateways[gs.name]; s.newest != nil && m != nil && m.stream == gs {
 		m.state.Sent = s.newest.Version
 	}
-	return s.newest, s.offered.Wait()
+	return s.newest, s.tableChanged.Wait()
 }
 
 // updateKey identifies an encoded route table update in the server's cache.

@@ -45,15 +45,15 @@ type Server struct {
 	pb.UnimplementedRouteServiceServer
 	cfg Config
 
-	mu          sync.Mutex
-	newest      *routetable.Table
-	recent      []*routetable.Table // oldest first
-	offered     notify.Broadcast    // on each Offer
-	updateCache map[updateKey]*encodedUpdate
-	streams     map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
-	gateways    map[string]*gatewayRecord // keyed by gateway name
-	changed     notify.Broadcast          // on each change of States
-	standby     bool                      // between StepDown and BecomeLeader
+	mu           sync.Mutex
+	newest       *routetable.Table
+	recent       []*routetable.Table // oldest first
+	tableChanged notify.Broadcast    // notified when there is a route table to send
+	updateCache  map[updateKey]*encodedUpdate
+	streams      map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
+	gateways     map[string]*gatewayRecord // keyed by gateway name
+	changed      notify.Broadcast          // on each change of States
+	standby      bool                      // between StepDown and BecomeLeader
 }
 
 // gatewayRecord is the state of a registered gateway, whether or not it is still connected.
@@ -119,7 +119,7 @@ func (s *Server) Offer(t *routetable.Table) {
 		s.recent = slices.Clone(s.recent[1:])
 	}
 	clear(s.updateCache)
-	s.offered.Notify()
+	s.tableChanged.Notify()
 }
 
 // shareUnchanged returns a copy of t that shares the memory of unchanged routes with oldTable.

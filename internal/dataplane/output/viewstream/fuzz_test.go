@@ -62,7 +62,7 @@ func FuzzSubscriberMessages(f *testing.F) {
 	f.Add(script(f, hello, edit, applied))
 	f.Add(script(f, hello, &pb.SubscribeRequest{}, hello))
 	f.Add(script(f, applied))
-	tally := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "a", Subscribers: 1 << 31, Versions: []*pb.VersionTally{{Epoch: 1, Counter: 2, Subscribers: 9}}}}}}}
+	tally := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.SubscriberCounts{{Service: "a", Subscribers: 1 << 31, Versions: []*pb.VersionTally{{Epoch: 1, Counter: 2, Subscribers: 9}}}}}}}
 	f.Add(script(f, hello, edit, tally))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := viewstream.New(viewstream.Config{Peer: nameInMetadata})

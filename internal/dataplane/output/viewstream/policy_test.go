@@ -172,7 +172,7 @@ func TestPolicy_RelayReportsDeniedSubscribers(t *testing.T) {
 	s.Views.BeginTerm(first)
 	s.Views.Publish(restrictedView("payments", 2, "service/web"), viewdiff.Adds)
 	relay := subscribe(t, dial(), "relay-1", nil).welcome().addCached(restrictedView("payments", 2, "service/web"))
-	relay.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Denied: 3}}}}})
+	relay.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.SubscriberCounts{{Service: "payments", Denied: 3}}}}})
 	eventually(t, "the denied subscribers are counted", func() bool { return s.Inspector.DeniedCount("payments") == 3 })
 	rows := make(chan []string)
 	go func() { rows <- deniedRows(s, "payments") }()

@@ -27,19 +27,19 @@ type sender struct {
 
 // queueLocked schedules the service's newest view to be sent to this subscriber, and reports whether
 // the caller must wake the stream's sending goroutine.
-func (h *subscription) queueLocked(urgent bool, now time.Duration) bool {
-	if h.urgent || h.queued && !urgent {
+func (s *subscription) queueLocked(urgent bool, uptime time.Duration) bool {
+	if s.urgent || s.queued && !urgent {
 		return false
 	}
-	sub := h.sub
+	sub := s.sub
 	if sub.welcomed && sub.queuedAt == 0 && sub.sendStartedAt.Load() == 0 && !sub.hasQueuedViewsLocked() {
-		sub.queuedAt = now
+		sub.queuedAt = uptime
 	}
-	if h.queued = true; urgent {
-		h.urgent = true
-		sub.urgentQueue = append(sub.urgentQueue, h) // any entry in deferredQueue is skipped
+	if s.queued = true; urgent {
+		s.urgent = true
+		sub.urgentQueue = append(sub.urgentQueue, s) // any entry in deferredQueue is skipped
 	} else {
-		sub.deferredQueue = append(sub.deferredQueue, h)
+		sub.deferredQueue = append(sub.deferredQueue, s)
 	}
 	return true
 }

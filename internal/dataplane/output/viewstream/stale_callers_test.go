@@ -83,7 +83,7 @@ func TestStaleCallers_IncludeRelayAndItsSubscribers(t *testing.T) {
 	clock.advance(routing.AckGracePeriod) // move past the leader's initial grace period
 	r := subscribe(t, dial(), "relay-1", nil).welcome().addCached(one)
 	sendTally := func(at ...uint32) { // at[i] subscribers have version i+1
-		x := &pb.ServiceTally{Service: "a", Subscribers: 40}
+		x := &pb.SubscriberCounts{Service: "a", Subscribers: 40}
 		if len(at) == 1 {
 			for id := range uint64(40) {
 				x.Joined = append(x.Joined, id)
@@ -92,7 +92,7 @@ func TestStaleCallers_IncludeRelayAndItsSubscribers(t *testing.T) {
 		for i, n := range at {
 			x.Versions = append(x.Versions, &pb.VersionTally{Epoch: 1, Counter: uint64(i + 1), Subscribers: n})
 		}
-		r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{x}}}})
+		r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.SubscriberCounts{x}}}})
 	}
 	sendTally(40)
 	eventually(t, "the relay's subscribers are counted", func() bool { p, _ := s.Acks.Propagation("a"); return p.Callers == 40 })

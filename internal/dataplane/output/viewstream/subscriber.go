@@ -59,8 +59,8 @@ type subscriber struct {
 	claimsEmptyCache bool                // reported on connecting; cleared when a view is sent
 	relayState       *pb.RelayState      // nil until a relay reports it
 	rosterRequests   []*pb.RosterRequest // unsent requests for a relay's subscriber list
-	queuedAt         time.Duration       // when work was queued for an idle sender, or 0
-	sendStartedAt    atomic.Int64        // start of the current send as a time.Duration, or 0
+	queuedAt         time.Duration       // uptime when work was queued for an idle sender, or 0
+	sendStartedAt    atomic.Int64        // uptime in nanoseconds when the current send began, or 0
 
 	closing atomic.Bool // the client half-closed the stream and will not reconnect
 
@@ -86,7 +86,7 @@ type subscription struct {
 	urgent  bool          // in the urgent queue
 
 	denied   bool          // the subscriber may not call the service, so gets no views
-	deniedAt time.Duration // monotonic time at which access was denied
+	deniedAt time.Duration // uptime at which access was denied
 
 	progress   acks.Subscription
 	nackReason string

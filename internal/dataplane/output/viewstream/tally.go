@@ -21,13 +21,13 @@ func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally)
 	for _, x := range m.GetServices() {
 		if h := sub.subscriptions[x.GetService()]; h != nil { // relays are never denied
 			h.deniedAtRelay = int32(min(x.GetDenied(), maxRelaySubscribers))
-			reports[&h.progress] = acks.RelayReport{SubscriberCounts: tallyFromProto(x), Subscribed: x.GetJoined(), Unsubscribed: x.GetClosed(), ConnectionLost: x.GetLost()}
+			reports[&h.progress] = acks.RelayReport{SubscriberCounts: subscriberCountsFromProto(x), Subscribed: x.GetJoined(), Unsubscribed: x.GetClosed(), ConnectionLost: x.GetLost()}
 		}
 	}
 	tracker.ApplyReports(reports)
 }
 
-func tallyFromProto(x *pb.ServiceTally) acks.SubscriberCounts {
+func subscriberCountsFromProto(x *pb.SubscriberCounts) acks.SubscriberCounts {
 	left := int(min(x.GetSubscribers(), maxRelaySubscribers))
 	out := acks.SubscriberCounts{Subscribers: left, Versions: map[slo.VersionKey]int{}}
 	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), maxTallyVersions)] {
@@ -40,9 +40,9 @@ func tallyFromProto(x *pb.ServiceTally) acks.SubscriberCounts {
 
 // TakeTallies returns a relay's subscriber counts and acknowledged view versions for each service. Each
 // client connect or disconnect is included in only one call's result.
-func (in *Inspector) TakeTallies() (out []*pb.ServiceTally) {
+func (in *Inspector) TakeTallies() (out []*pb.SubscriberCounts) {
 	for _, r := range in.acks.TakeReports() {
-		m := &pb.ServiceTally{
+		m := &pb.SubscriberCounts{
 			Service: r.Service, Subscribers: uint32(r.Subscribers), Denied: uint32(in.DeniedCount(r.Service)),
 			Joined: r.Subscribed, Closed: r.Unsubscribed, Lost: r.ConnectionLost,
 		}

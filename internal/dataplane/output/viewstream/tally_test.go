@@ -87,11 +87,11 @@ func TestTally_AcceptedOnlyFromRelays(t *testing.T) {
 	c := dial()
 	r := subscribe(t, c, "relay-1", nil).welcome().addCached(one)
 	sendTally := func(to *rawStream, subscribers uint32, at ...uint32) { // at[i] subscribers have version i+1
-		x := &pb.ServiceTally{Service: "a", Subscribers: subscribers}
+		x := &pb.SubscriberCounts{Service: "a", Subscribers: subscribers}
 		for i, n := range at {
 			x.Versions = append(x.Versions, &pb.VersionTally{Epoch: 1, Counter: uint64(i + 1), Subscribers: n})
 		}
-		to.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{x}}}})
+		to.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.SubscriberCounts{x}}}})
 	}
 	sendTally(r, 400, 400)
 	eventually(t, "the relay's subscribers are counted", func() bool { p, _ := s.Acks.Propagation("a"); return p.Callers == 400 })

@@ -19,7 +19,7 @@ type topic struct {
 	name          string
 	newest        *view.Service
 	newestDigest  viewdiff.Digest
-	publishedAt   time.Duration // monotonic time at which newest was set
+	publishedAt   time.Duration // uptime at which newest was set
 	recent        []recentView  // the newest is last
 	updateCache   map[frameKey]*frame
 	subscriptions subscriptionList
@@ -33,8 +33,8 @@ type recentView struct {
 	kind   viewdiff.ChangeKind // relative to the previous view
 }
 
-func (t *topic) setNewestView(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, now time.Duration) {
-	t.newest, t.newestDigest, t.publishedAt = v, digest, now
+func (t *topic) setNewestView(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, uptime time.Duration) {
+	t.newest, t.newestDigest, t.publishedAt = v, digest, uptime
 	t.recent = viewwatch.TrimHistory(append(t.recent, recentView{v, digest, kind}),
 		func(r recentView) *view.Service { return r.view })
 	clear(t.updateCache)

@@ -55,8 +55,8 @@ type Instance struct {
 // instance tracks what the gateways have been sent about a running instance.
 type instance struct {
 	Instance
-	offered, withdrawing bool            // announced to gateways; being withdrawn from them
-	withdrawalAcks       map[string]bool // gateways that acknowledged the withdrawal
+	announced, withdrawing bool            // announced to gateways; being withdrawn from them
+	withdrawalAcks         map[string]bool // gateways that acknowledged the withdrawal
 }
 
 // Broker divides each instance's credits among the gateways. It is safe for concurrent use.
@@ -102,7 +102,7 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 }
 
 // Start connects to the gateways saved on disk. Call Add first for each instance that survived a host
-// restart, because gateways are told that all other instances have exited.
+// restart, because gateways are notified that all other instances have exited.
 func (b *Broker) Start() {
 	b.applyGateways(b.savedGateways)
 	b.workers.Go(func() {
@@ -183,13 +183,13 @@ func (b *Broker) notify() {
 	b.cfg.OnChange()
 }
 
-// Add registers a running instance. Set alreadyOffered if gateways learned of the instance before the
+// Add registers a running instance. Set alreadyAnnounced if gateways learned of it before the
 // host restarted. No credits are then granted until all gateways have reported the ones they hold.
-func (b *Broker) Add(inst Instance, alreadyOffered bool) {
+func (b *Broker) Add(inst Instance, alreadyAnnounced bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.instances[inst.ID] = &instance{Instance: inst, offered: alreadyOffered, withdrawalAcks: map[string]bool{}}
-	if alreadyOffered {
+	b.instances[inst.ID] = &instance{Instance: inst, announced: alreadyAnnounced, withdrawalAcks: map[string]bool{}}
+	if alreadyAnnounced {
 		b.ledger.addInstance(inst.ID, inst.Assignment.Group, inst.Assignment.Template.MaxConcurrency(), true)
 	}
 }
@@ -198,8 +198,8 @@ func (b *Broker) Add(inst Instance, alreadyOffered bool) {
 func (b *Broker) Offer(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if inst := b.instances[id]; !inst.offered {
-		inst.offered = true
+	if inst := b.instances[id]; !inst.announced {
+		inst.announced = true
 		messages := b.ledger.addInstance(id, inst.Assignment.Group, inst.Assignment.Template.MaxConcurrency(), false)
 		for _, l := range b.links {
 			l.out.queueOffer(inst, 0)
@@ -253,7 +253,7 @@ func (b *Broker) connectedLocked(gateway string) bool {
 func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
 	return b.await(id, timeout, func(inst *instance) bool {
 		for name := range b.ledger.gateways {
-			if inst.offered && !inst.withdrawalAcks[name] && (b.connectedLocked(name) || b.ledger.mayOwnCredits(name, id)) {
+			if inst.announced && !inst.withdrawalAcks[name] && (b.connectedLocked(name) || b.ledger.mayOwnCredits(name, id)) {
 				return false
 			}
 		}

@@ -16,9 +16,9 @@ type pendingExit struct {
 	Waiting []string `json:"waiting"`
 }
 
-// RecordExit records an instance's exit, even if Add was never called. If the instance was offered to
+// RecordExit records an instance's exit, even if Add was never called. If it was announced to
 // the gateways, its port stays allocated until all of them acknowledge the exit.
-func (b *Broker) RecordExit(id string, port int, offered bool) {
+func (b *Broker) RecordExit(id string, port int, announced bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.instances, id)
@@ -28,7 +28,7 @@ func (b *Broker) RecordExit(id string, port int, offered bool) {
 		return
 	}
 	e := &pendingExit{Port: port, Exited: b.cfg.Now()}
-	if offered {
+	if announced {
 		e.Waiting = slices.Sorted(maps.Keys(b.ledger.gateways))
 		for _, l := range b.links {
 			l.out.queueExitNotice(id)

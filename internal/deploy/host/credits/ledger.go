@@ -48,23 +48,23 @@ func newLedger() *ledger {
 }
 
 // totalOwned returns the number of credits that all gateways hold together.
-func (p *instanceCredits) totalOwned() int {
+func (c *instanceCredits) totalOwned() int {
 	sum := 0
-	for _, n := range p.owned {
+	for _, n := range c.owned {
 		sum += n
 	}
 	return sum
 }
 
 // free returns the number of credits that no gateway holds.
-func (p *instanceCredits) free() int { return p.capacity - p.totalOwned() }
+func (c *instanceCredits) free() int { return c.capacity - c.totalOwned() }
 
-func (p *instanceCredits) setOwned(gateway string, credits int) {
+func (c *instanceCredits) setOwned(gateway string, credits int) {
 	if credits <= 0 {
-		delete(p.owned, gateway)
+		delete(c.owned, gateway)
 		return
 	}
-	p.owned[gateway] = credits
+	c.owned[gateway] = credits
 }
 
 // setGateways replaces the known gateways and redistributes the credits of removed ones.
@@ -86,12 +86,12 @@ func (l *ledger) setGateways(names []string) []creditMessage {
 	return l.grantAllFreeCredits()
 }
 
-func (p *instanceCredits) removeGateway(gateway string) {
-	delete(p.owned, gateway)
-	delete(p.unreported, gateway)
-	delete(p.suspended, gateway)
-	delete(p.recalled, gateway)
-	delete(p.lastReturn, gateway)
+func (c *instanceCredits) removeGateway(gateway string) {
+	delete(c.owned, gateway)
+	delete(c.unreported, gateway)
+	delete(c.suspended, gateway)
+	delete(c.recalled, gateway)
+	delete(c.lastReturn, gateway)
 }
 
 // addInstance creates an instance's credits and returns the grants to send. An instance adopted from

@@ -124,45 +124,45 @@ func sendLoop(ctx context.Context, out *outbox, stream creditStream) error {
 	}
 }
 
-// handleWelcome applies a gateway's handshake response and queues the state of all offered instances
-// for it. gatewayProc is nil unless the gateway runs on this machine. It returns false if the link
-// has been removed.
-func (b *Broker) handleWelcome(l *gatewayLink, w *pb.CreditWelcome, gatewayProc *process.Handle) bool {
+// handleWelcome completes the handshake with a gateway. It reconciles the credits that the gateway
+// holds, and announces this host's instances to it. gatewayProc is nil for a gateway on another
+// machine. The result is false if the broker no longer uses link.
+func (b *Broker) handleWelcome(link *gatewayLink, w *pb.CreditWelcome, gatewayProc *process.Handle) bool {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.links[l.name] != l {
+	if b.links[link.name] != link {
 		return false
 	}
 	balances := map[string]int{} // keyed by instance ID
 	for _, h := range w.GetBalances() {
 		balances[h.GetInstance()] += int(h.GetCredits())
 	}
-	l.connected = true
-	b.watchGatewayLocked(l.name, gatewayProc)
-	l.out.reset(true)
-	messages := b.ledger.connect(l.name, balances)
+	link.connected = true
+	b.watchGatewayLocked(link.name, gatewayProc)
+	link.out.reset(true)
+	messages := b.ledger.connect(link.name, balances)
 	for _, inst := range b.instances {
-		if !inst.offered {
+		if !inst.announced {
 			continue
 		}
-		l.out.queueOffer(inst, 0)
+		link.out.queueOffer(inst, 0)
 		if inst.withdrawing {
-			delete(inst.withdrawalAcks, l.name)
-			l.out.queueWithdrawal(inst.ID, inst.Drain)
+			delete(inst.withdrawalAcks, link.name)
+			link.out.queueWithdrawal(inst.ID, inst.Drain)
 		}
 	}
 	for id := range balances {
 		if b.instances[id] == nil {
-			l.out.queueExitNotice(id)
+			link.out.queueExitNotice(id)
 		}
 	}
 	for id := range b.exits {
-		l.out.queueExitNotice(id)
+		link.out.queueExitNotice(id)
 	}
 	b.sendLocked(messages)
-	l.out.queueSynced()
-	b.log.Info("connected to gateway", "gateway", l.name, "session", w.GetSession(), "disconnected_for", l.outage.RecordSuccess(time.Now()).Round(time.Millisecond))
+	link.out.queueSynced()
+	b.log.Info("connected to gateway", "gateway", link.name, "session", w.GetSession(), "disconnected_for", link.outage.RecordSuccess(time.Now()).Round(time.Millisecond))
 	return true
 }
 

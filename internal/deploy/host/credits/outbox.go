@@ -98,25 +98,25 @@ func (o *outbox) pop() []*pb.ExchangeRequest {
 
 // messages converts an instance's unsent updates to gateway messages, in protocol order. If the
 // instance has exited, it returns only the exit notice.
-func (d *pendingUpdate) messages(instanceID string) []*pb.ExchangeRequest {
-	if d.exited {
+func (u *pendingUpdate) messages(instanceID string) []*pb.ExchangeRequest {
+	if u.exited {
 		return []*pb.ExchangeRequest{{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: instanceID}}}}
 	}
 	var out []*pb.ExchangeRequest
-	if d.offer != nil {
-		a := d.offer.Assignment
+	if u.offer != nil {
+		a := u.offer.Assignment
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
 			Instance: instanceID, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
-			Address: d.offer.Addr.String(), Grant: int32(d.grant), Slot: a.Slot, AssignmentToken: d.offer.Token(),
+			Address: u.offer.Addr.String(), Grant: int32(u.grant), Slot: a.Slot, AssignmentToken: u.offer.Token(),
 		}}})
 	}
-	if d.terminate {
+	if u.terminate {
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{
-			Instance: instanceID, DrainMillis: d.drain.Milliseconds(),
+			Instance: instanceID, DrainMillis: u.drain.Milliseconds(),
 		}}})
 	}
-	if d.recall > 0 {
-		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: instanceID, Credits: int32(d.recall)}}})
+	if u.recall > 0 {
+		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: instanceID, Credits: int32(u.recall)}}})
 	}
 	return out
 }

@@ -32,11 +32,11 @@ type position struct {
 	off       int64 // bytes from the start of the file
 }
 
-func (l *File) rotatedPath() string { return l.Path + ".1" }
+func (lf *File) rotatedPath() string { return lf.Path + ".1" }
 
 // Open opens the log for appending, for use as the process's stdout and stderr.
-func (l *File) Open() (*os.File, error) {
-	f, err := os.OpenFile(l.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+func (lf *File) Open() (*os.File, error) {
+	f, err := os.OpenFile(lf.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the instance's log: %w", err)
 	}
@@ -45,34 +45,34 @@ func (l *File) Open() (*os.File, error) {
 
 // Rotate rotates the log if it exceeds MaxSize. Output written between the copy and the truncation is
 // lost. If the disk is full, Rotate discards the log to free space and returns an error.
-func (l *File) Rotate() error {
-	st, err := os.Stat(l.Path)
-	if err != nil || st.Size() <= l.MaxSize {
+func (lf *File) Rotate() error {
+	st, err := os.Stat(lf.Path)
+	if err != nil || st.Size() <= lf.MaxSize {
 		return fsutil.IgnoreNotExist(err)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	cut := st.Size() - l.MaxSize
-	if err := statedir.CopyFile(l.Path, l.rotatedPath()+".new", cut); err != nil {
+	lf.mu.Lock()
+	defer lf.mu.Unlock()
+	cut := st.Size() - lf.MaxSize
+	if err := statedir.CopyFile(lf.Path, lf.rotatedPath()+".new", cut); err != nil {
 		if errors.Is(err, syscall.ENOSPC) {
-			return fmt.Errorf("discarded the log because the disk is full: %w", errors.Join(err, l.discard(st.Size())))
+			return fmt.Errorf("discarded the log because the disk is full: %w", errors.Join(err, lf.discard(st.Size())))
 		}
 		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	if err := os.Rename(l.rotatedPath()+".new", l.rotatedPath()); err != nil {
+	if err := os.Rename(lf.rotatedPath()+".new", lf.rotatedPath()); err != nil {
 		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	if err := os.Truncate(l.Path, 0); err != nil {
+	if err := os.Truncate(lf.Path, 0); err != nil {
 		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	l.rotations++
-	l.skipped = cut
+	lf.rotations++
+	lf.skipped = cut
 	return nil
 }
 
 // Inherit makes the previous process's log the rotated file of this log, and appends exitStatus to
 // it. The logs of a crash-looping instance thus show why it last failed.
-func (l *File) Inherit(previous *File, exitStatus string) error {
+func (lf *File) Inherit(previous *File, exitStatus string) error {
 	previous.mu.Lock()
 	defer previous.mu.Unlock()
 	last, _, err := readEnd(previous.Path, 1)
@@ -91,37 +91,37 @@ func (l *File) Inherit(previous *File, exitStatus string) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("cannot append to the previous log: %w", err)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := os.Rename(previous.Path, l.rotatedPath()); err != nil {
+	lf.mu.Lock()
+	defer lf.mu.Unlock()
+	if err := os.Rename(previous.Path, lf.rotatedPath()); err != nil {
 		return fmt.Errorf("cannot rename the previous log: %w", err)
 	}
 	return nil
 }
 
 // discard empties the log, whose current file has size bytes. Readers resume with new output.
-func (l *File) discard(size int64) error {
-	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(l.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())), os.Truncate(l.Path, 0))
-	l.rotations++
-	l.skipped = size
+func (lf *File) discard(size int64) error {
+	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(lf.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(lf.rotatedPath())), os.Truncate(lf.Path, 0))
+	lf.rotations++
+	lf.skipped = size
 	return err
 }
 
 // read fills buf starting at pos, and returns the byte count and the next position. The count is zero
 // at the end of the log. Output that has been rotated away is skipped.
-func (l *File) read(pos position, buf []byte) (int, position, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if pos.rotations == l.rotations-1 {
-		n, err := readAt(l.rotatedPath(), max(pos.off-l.skipped, 0), buf)
+func (lf *File) read(pos position, buf []byte) (int, position, error) {
+	lf.mu.Lock()
+	defer lf.mu.Unlock()
+	if pos.rotations == lf.rotations-1 {
+		n, err := readAt(lf.rotatedPath(), max(pos.off-lf.skipped, 0), buf)
 		if n > 0 || err != nil {
-			return n, position{pos.rotations, max(pos.off, l.skipped) + int64(n)}, err
+			return n, position{pos.rotations, max(pos.off, lf.skipped) + int64(n)}, err
 		}
 	}
-	if pos.rotations != l.rotations {
-		pos = position{rotations: l.rotations}
+	if pos.rotations != lf.rotations {
+		pos = position{rotations: lf.rotations}
 	}
-	n, err := readAt(l.Path, pos.off, buf)
+	n, err := readAt(lf.Path, pos.off, buf)
 	return n, position{pos.rotations, pos.off + int64(n)}, err
 }
 
@@ -141,17 +141,17 @@ func readAt(path string, off int64, buf []byte) (int, error) {
 const maxTailBytes = 256 << 10
 
 // tail returns the last n complete lines, without newlines, and the position after them.
-func (l *File) tail(n int) ([][]byte, position, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	data, size, err := readEnd(l.Path, maxTailBytes)
+func (lf *File) tail(n int) ([][]byte, position, error) {
+	lf.mu.Lock()
+	defer lf.mu.Unlock()
+	data, size, err := readEnd(lf.Path, maxTailBytes)
 	if err != nil {
 		return nil, position{}, err
 	}
 	end := bytes.LastIndexByte(data, '\n') + 1
-	m := position{l.rotations, size - int64(len(data)-end)}
+	m := position{lf.rotations, size - int64(len(data)-end)}
 	if bytes.Count(data, []byte{'\n'}) < n && size <= maxTailBytes {
-		previous, _, err := readEnd(l.rotatedPath(), maxTailBytes)
+		previous, _, err := readEnd(lf.rotatedPath(), maxTailBytes)
 		if err != nil {
 			return nil, position{}, err
 		}
@@ -166,15 +166,15 @@ func (l *File) tail(n int) ([][]byte, position, error) {
 
 // LastLines returns up to n final lines for display, including an unterminated one. Each is truncated
 // to 400 bytes.
-func (l *File) LastLines(n int) []string {
-	b, _, err := readEnd(l.Path, 16<<10)
+func (lf *File) LastLines(n int) []string {
+	b, _, err := readEnd(lf.Path, 16<<10)
 	if err != nil || len(b) == 0 {
 		return nil
 	}
 	lines := bytes.Split(bytes.TrimSuffix(b, []byte{'\n'}), []byte{'\n'})
 	var out []string
-	for _, l := range lines[max(len(lines)-n, 0):] {
-		out = append(out, string(bytes.ToValidUTF8(l[:min(len(l), 400)], []byte("?"))))
+	for _, lf := range lines[max(len(lines)-n, 0):] {
+		out = append(out, string(bytes.ToValidUTF8(lf[:min(len(lf), 400)], []byte("?"))))
 	}
 	return out
 }
@@ -196,6 +196,6 @@ func readEnd(path string, limit int64) ([]byte, int64, error) {
 }
 
 // Remove deletes both the current log file and the rotated one.
-func (l *File) Remove() error {
-	return errors.Join(fsutil.IgnoreNotExist(os.Remove(l.Path)), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())))
+func (lf *File) Remove() error {
+	return errors.Join(fsutil.IgnoreNotExist(os.Remove(lf.Path)), fsutil.IgnoreNotExist(os.Remove(lf.rotatedPath())))
 }

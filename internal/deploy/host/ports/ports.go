@@ -41,43 +41,43 @@ type Registry struct {
 }
 
 // Init creates the registry directory if it does not exist.
-func (p *Registry) Init() error {
-	err := os.Mkdir(p.Dir, 0o700)
+func (r *Registry) Init() error {
+	err := os.Mkdir(r.Dir, 0o700)
 	switch {
 	case err == nil:
 		// Unlike Mkdir, Chmod ignores the umask.
-		if err := os.Chmod(p.Dir, 0o777|os.ModeSticky); err != nil {
+		if err := os.Chmod(r.Dir, 0o777|os.ModeSticky); err != nil {
 			return fmt.Errorf("cannot set the permissions of the port registry: %w", err)
 		}
 	case !errors.Is(err, os.ErrExist):
 		return fmt.Errorf("cannot create the port registry: %w", err)
 	}
-	if st, err := os.Lstat(p.Dir); err != nil || !st.IsDir() {
-		return errcode.New(errcode.Invalid, "", "cannot use %s as the port registry: not a directory", p.Dir)
+	if st, err := os.Lstat(r.Dir); err != nil || !st.IsDir() {
+		return errcode.New(errcode.Invalid, "", "cannot use %s as the port registry: not a directory", r.Dir)
 	}
 	return nil
 }
 
 // Claim allocates a port that is unclaimed, past its reuse delay and not bound by any process.
-func (p *Registry) Claim(instance string) (int, error) {
-	n := p.Last - p.First + 1
+func (r *Registry) Claim(instance string) (int, error) {
+	n := r.Last - r.First + 1
 	start := rand.IntN(n)
 	for i := range n {
-		port := p.First + (start+i)%n
-		if claimed, err := p.tryClaim(port, instance); err != nil || claimed {
+		port := r.First + (start+i)%n
+		if claimed, err := r.tryClaim(port, instance); err != nil || claimed {
 			return port, err
 		}
 	}
-	return 0, errcode.New(errcode.Exhausted, "", "cannot allocate a port for instance %s: ports %d-%d are all in use or recently released", instance, p.First, p.Last)
+	return 0, errcode.New(errcode.Exhausted, "", "cannot allocate a port for instance %s: ports %d-%d are all in use or recently released", instance, r.First, r.Last)
 }
 
-func (p *Registry) tryClaim(port int, instanceID string) (bool, error) {
+func (r *Registry) tryClaim(port int, instanceID string) (bool, error) {
 	claimed := false
-	err := p.updateEntry(port, func(e *portEntry) bool {
-		if !p.isFree(*e) || !canBind(port) {
+	err := r.updateEntry(port, func(e *portEntry) bool {
+		if !r.isFree(*e) || !canBind(port) {
 			return false
 		}
-		*e, claimed = portEntry{Holder: p.Owner, Instance: instanceID}, true
+		*e, claimed = portEntry{Holder: r.Owner, Instance: instanceID}, true
 		return true
 	})
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, fsutil.ErrLocked) || errors.Is(err, unix.ELOOP) {
@@ -86,12 +86,13 @@ func (p *Registry) tryClaim(port int, instanceID string) (bool, error) {
 	return claimed, err
 }
 
-func (p *Registry) isFree(e portEntry) bool {
+// isFree reports whether a port has no holder, is past its reuse delay, or has a deleted holder.
+func (r *Registry) isFree(e portEntry) bool {
 	switch {
 	case e.Holder == "":
 		return true
 	case !e.Until.IsZero():
-		return !p.Now().Before(e.Until)
+		return !r.Now().Before(e.Until)
 	default:
 		_, err := os.Stat(e.Holder)
 		return errors.Is(err, os.ErrNotExist) // the owner's state directory was deleted
@@ -106,12 +107,12 @@ func canBind(port int) bool {
 
 // Release makes the port available ReuseDelay after the exit time. It does nothing if the instance no
 // longer owns the port.
-func (p *Registry) Release(port int, instance string, exitTime time.Time) error {
-	err := p.updateEntry(port, func(e *portEntry) bool {
-		if e.Holder != p.Owner || e.Instance != instance || !e.Until.IsZero() {
+func (r *Registry) Release(port int, instance string, exitTime time.Time) error {
+	err := r.updateEntry(port, func(e *portEntry) bool {
+		if e.Holder != r.Owner || e.Instance != instance || !e.Until.IsZero() {
 			return false
 		}
-		e.Until = exitTime.Add(p.ReuseDelay)
+		e.Until = exitTime.Add(r.ReuseDelay)
 		return true
 	})
 	if err != nil {
@@ -122,8 +123,8 @@ func (p *Registry) Release(port int, instance string, exitTime time.Time) error 
 
 // ReleaseUnknown releases this host's ports whose instances are not in knownIDs. Such claims remain
 // if the host crashes while starting an instance.
-func (p *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
-	entries, err := os.ReadDir(p.Dir)
+func (r *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
+	entries, err := os.ReadDir(r.Dir)
 	if err != nil {
 		return fmt.Errorf("cannot read the machine's port registry: %w", err)
 	}
@@ -132,12 +133,12 @@ func (p *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 		if err != nil {
 			continue
 		}
-		b, err := os.ReadFile(filepath.Join(p.Dir, d.Name()))
+		b, err := os.ReadFile(filepath.Join(r.Dir, d.Name()))
 		var e portEntry
-		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != p.Owner || knownIDs[e.Instance] {
+		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != r.Owner || knownIDs[e.Instance] {
 			continue
 		}
-		if err := p.Release(port, e.Instance, p.Now()); err != nil {
+		if err := r.Release(port, e.Instance, r.Now()); err != nil {
 			return err
 		}
 	}
@@ -145,8 +146,8 @@ func (p *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 }
 
 // updateEntry locks a port's entry, calls modify, and writes the entry if modify returns true.
-func (p *Registry) updateEntry(port int, modify func(*portEntry) bool) error {
-	name := filepath.Join(p.Dir, strconv.Itoa(port))
+func (r *Registry) updateEntry(port int, modify func(*portEntry) bool) error {
+	name := filepath.Join(r.Dir, strconv.Itoa(port))
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o644)
 	if err != nil {
 		return err
@@ -200,10 +201,10 @@ func Reserve(addr netip.AddrPort) (release func(), err error) {
 }
 
 // Reclaim gives a restarted instance the port of the process that it replaces.
-func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
+func (r *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 	var unavailable error
 	transfer := func(e *portEntry) bool {
-		if own := e.Holder == p.Owner && naming.SameSlot(e.Instance, instance); !own && !p.isFree(*e) {
+		if own := e.Holder == r.Owner && naming.SameSlot(e.Instance, instance); !own && !r.isFree(*e) {
 			unavailable = errors.New("the port belongs to another slot")
 			return false
 		}
@@ -212,12 +213,12 @@ func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 			return false
 		}
 		release()
-		*e = portEntry{Holder: p.Owner, Instance: instance}
+		*e = portEntry{Holder: r.Owner, Instance: instance}
 		return true
 	}
 	// The entry is locked briefly while it is released, or inspected by another host.
 	for wait := time.Millisecond; ; wait *= 2 {
-		err := p.updateEntry(int(addr.Port()), transfer)
+		err := r.updateEntry(int(addr.Port()), transfer)
 		if !errors.Is(err, fsutil.ErrLocked) || wait > time.Second {
 			return errors.Join(err, unavailable)
 		}

@@ -13,7 +13,7 @@ import (
 // Handle refers to a process by pidfd, which is safe against PID reuse.
 type Handle struct {
 	pid       int
-	startTime uint64
+	startTime uint64   // in clock ticks since boot
 	file      *os.File // the pidfd
 }
 
@@ -72,8 +72,8 @@ func (h *Handle) signal(sig unix.Signal) error {
 func (h *Handle) Close() { _ = h.file.Close() } // a pidfd has nothing to flush
 
 // Kill sends SIGKILL unless the PID has been reused, and waits for the exit until the deadline.
-func (p Info) Kill(deadline time.Time) error {
-	h, err := openHandle(p.PID, p.Start)
+func (i Info) Kill(deadline time.Time) error {
+	h, err := openHandle(i.PID, i.Start)
 	if err != nil {
 		return nil // already exited
 	}

@@ -50,9 +50,9 @@ type instanceSocket struct {
 	inode  uint64
 }
 
-func (o *instanceSocket) isOpen() bool {
-	inode, ok := socketInode(o.fdPath)
-	return ok && inode == o.inode
+func (s *instanceSocket) isOpen() bool {
+	inode, ok := socketInode(s.fdPath)
+	return ok && inode == s.inode
 }
 
 // findSocket looks for a socket listening on addr among the processes in the instance's Unix session.

@@ -25,7 +25,7 @@ type Info struct {
 }
 
 // Exited reports whether the process is a zombie or dead.
-func (p Info) Exited() bool { return p.State == 'Z' || p.State == 'X' }
+func (i Info) Exited() bool { return i.State == 'Z' || i.State == 'X' }
 
 // Stat returns information about a process, or os.ErrNotExist if it does not exist.
 func Stat(pid int) (Info, error) {
@@ -242,10 +242,10 @@ func Discover() ([]InstanceProcess, error) {
 }
 
 // Command returns the process's arguments and working directory. Each is empty if unreadable.
-func (p Info) Command() (args []string, dir string) {
-	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.PID)); err == nil {
+func (i Info) Command() (args []string, dir string) {
+	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", i.PID)); err == nil {
 		args = strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")
 	}
-	dir, _ = os.Readlink(fmt.Sprintf("/proc/%d/cwd", p.PID))
+	dir, _ = os.Readlink(fmt.Sprintf("/proc/%d/cwd", i.PID))
 	return args, dir
 }

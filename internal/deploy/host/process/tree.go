@@ -122,29 +122,29 @@ type treeSnapshot struct {
 
 // findDescendants scans /proc for the running descendants of the main process. It recognizes them by
 // parent, by Unix session, by the instance ID in their environment, or from an earlier scan.
-func (f treeSnapshot) findDescendants() (found []Info, err error) {
+func (s treeSnapshot) findDescendants() (found []Info, err error) {
 	// Repeat an empty scan: it misses the child of a process that forks and exits during the scan.
 	for scan := 0; scan < 2 && len(found) == 0; scan++ {
 		all, err := List()
 		if err != nil {
 			return nil, err
 		}
-		found = f.filterDescendants(all, envHasInstanceID)
+		found = s.filterDescendants(all, envHasInstanceID)
 	}
 	return found, nil
 }
 
 // filterDescendants returns the running descendants of the main process among procs. envHasID tests
 // for an instance ID in a process's environment; pass nil to skip that costly test.
-func (f treeSnapshot) filterDescendants(procs []Info, envHasID func(Info, string) bool) []Info {
+func (s treeSnapshot) filterDescendants(procs []Info, envHasID func(Info, string) bool) []Info {
 	reused := false // whether another process now has the main process's PID
 	children := map[int][]Info{}
 	for _, p := range procs {
-		reused = reused || p.PID == f.mainProc.pid && p.Start != f.mainProc.startTime
+		reused = reused || p.PID == s.mainProc.pid && p.Start != s.mainProc.startTime
 		children[p.Parent] = append(children[p.Parent], p)
 	}
 	var out []Info
-	seen := map[int]bool{os.Getpid(): true, 1: true, f.mainProc.pid: true}
+	seen := map[int]bool{os.Getpid(): true, 1: true, s.mainProc.pid: true}
 	var add func(p Info)
 	add = func(p Info) {
 		if seen[p.PID] {
@@ -159,13 +159,13 @@ func (f treeSnapshot) filterDescendants(procs []Info, envHasID func(Info, string
 		}
 	}
 	if !reused {
-		for _, c := range children[f.mainProc.pid] {
+		for _, c := range children[s.mainProc.pid] {
 			add(c)
 		}
 	}
 	for _, p := range procs {
-		start, known := f.descendants[p.PID]
-		if p.session == f.mainProc.pid && !reused || known && start == p.Start || envHasID != nil && !seen[p.PID] && envHasID(p, f.instance) {
+		start, known := s.descendants[p.PID]
+		if p.session == s.mainProc.pid && !reused || known && start == p.Start || envHasID != nil && !seen[p.PID] && envHasID(p, s.instance) {
 			add(p)
 		}
 	}
@@ -174,22 +174,22 @@ func (f treeSnapshot) filterDescendants(procs []Info, envHasID func(Info, string
 
 // killAll sends SIGKILL to all descendants until none remain or the timeout expires. It rescans after
 // each pass, because a process may fork before it is killed.
-func (f treeSnapshot) killAll(timeout time.Duration) error {
+func (s treeSnapshot) killAll(timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
-	f.descendants = maps.Clone(f.descendants)
-	if f.descendants == nil {
-		f.descendants = map[int]uint64{}
+	s.descendants = maps.Clone(s.descendants)
+	if s.descendants == nil {
+		s.descendants = map[int]uint64{}
 	}
 	for {
-		remaining, err := f.findDescendants()
+		remaining, err := s.findDescendants()
 		if err != nil || len(remaining) == 0 {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%d processes of instance %s are still running after SIGKILL, including pid %d (%s)", len(remaining), f.instance, remaining[0].PID, remaining[0].Name)
+			return fmt.Errorf("%d processes of instance %s are still running after SIGKILL, including pid %d (%s)", len(remaining), s.instance, remaining[0].PID, remaining[0].Name)
 		}
 		for _, p := range remaining {
-			f.descendants[p.PID] = p.Start
+			s.descendants[p.PID] = p.Start
 		}
 		for _, p := range remaining {
 			_ = p.Kill(deadline) // the next scan finds survivors

@@ -97,81 +97,81 @@ func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) 
 }
 
 // registerMetric registers the server's metric, sharing it with other hosts in the same process.
-func (w *Server) registerMetric(r *prometheus.Registry) error {
+func (sv *Server) registerMetric(r *prometheus.Registry) error {
 	if r == nil {
 		return nil
 	}
 	var other prometheus.AlreadyRegisteredError
-	err := r.Register(w.discarded)
+	err := r.Register(sv.discarded)
 	if !errors.As(err, &other) {
 		return err
 	}
 	var same bool
-	if w.discarded, same = other.ExistingCollector.(*prometheus.CounterVec); !same {
+	if sv.discarded, same = other.ExistingCollector.(*prometheus.CounterVec); !same {
 		return err
 	}
 	return nil
 }
 
 // listen opens the stored port, or else a free one. It saves the port and key in dir if they changed.
-func (w *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
-	w.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
+func (sv *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
+	sv.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
 	if err != nil && stored.Port != 0 {
-		w.log.Warn("cannot reuse the self-report API's port; running instances cannot self-report until restarted", "error", err)
-		w.ln, err = net.Listen("tcp", "127.0.0.1:0")
+		sv.log.Warn("cannot reuse the self-report API's port; running instances cannot self-report until restarted", "error", err)
+		sv.ln, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil { // instances can run without the API
-		w.log.Error("cannot start the self-report API", "error", err)
+		sv.log.Error("cannot start the self-report API", "error", err)
 		return nil
 	}
-	current := persistedState{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.signingKey)}
+	current := persistedState{Port: sv.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(sv.signingKey)}
 	if current == stored {
 		return nil
 	}
 	if err := dir.WriteWithBackup(stateFileName, current); err != nil {
-		return errors.Join(fmt.Errorf("cannot save the self-report API's port and key: %w", err), w.ln.Close())
+		return errors.Join(fmt.Errorf("cannot save the self-report API's port and key: %w", err), sv.ln.Close())
 	}
 	return nil
 }
 
 // URL returns the API's URL, or "" if the server is not listening.
-func (w *Server) URL() string {
-	if w.ln == nil {
+func (sv *Server) URL() string {
+	if sv.ln == nil {
 		return ""
 	}
-	return "http://" + w.ln.Addr().String() + apiPath
+	return "http://" + sv.ln.Addr().String() + apiPath
 }
 
 // Token returns an instance's bearer token: its ID and an HMAC of the ID.
-func (w *Server) Token(id string) string {
-	mac := hmac.New(sha256.New, w.signingKey)
+func (sv *Server) Token(id string) string {
+	mac := hmac.New(sha256.New, sv.signingKey)
 	mac.Write([]byte(id)) // never fails
 	return id + "." + hex.EncodeToString(mac.Sum(nil)[:16])
 }
 
 // Close closes the listener.
-func (w *Server) Close() {
-	if w != nil && w.ln != nil {
-		_ = w.ln.Close() // Serve may have closed it already
+func (sv *Server) Close() {
+	if sv != nil && sv.ln != nil {
+		_ = sv.ln.Close() // Serve may have closed it already
 	}
 }
 
 // Serve handles requests until ctx is done.
-func (w *Server) Serve(ctx context.Context) {
-	if w.ln == nil {
+func (sv *Server) Serve(ctx context.Context) {
+	if sv.ln == nil {
 		return
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("PUT "+apiPath, w.handlePut)
-	mux.HandleFunc("GET "+apiPath, w.handleGet)
+	mux.HandleFunc("PUT "+apiPath, sv.handlePut)
+	mux.HandleFunc("GET "+apiPath, sv.handleGet)
 	srv := &http.Server{
 		Handler: http.TimeoutHandler(mux, requestTimeout, ""), ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
+		ErrorLog: slog.NewLogLogger(sv.log.Handler(), slog.LevelDebug),
 	}
 	stop := context.AfterFunc(ctx, func() { _ = srv.Close() })
 	defer stop()
-	if err := srv.Serve(w.ln); err != nil && !errors.Is(err, http.ErrServerClosed) {
-		w.log.Error("self-report API stopped unexpectedly", "error", err)
+	if err := srv.Serve(sv.ln); err != nil && !errors.Is(err, http.ErrServerClosed) {
+		sv.log.Error("self-report API stopped unexpectedly", "error", err)
 	}
 }
 
@@ -190,21 +190,21 @@ type dependencyJSON struct {
 }
 
 // toSelfReport converts and validates the report.
-func (s reportJSON) toSelfReport() (fleet.SelfReport, error) {
-	w := fleet.SelfReport{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
-	for _, name := range slices.Sorted(maps.Keys(s.Dependencies)) {
-		degraded, err := fleet.Thousandths(s.Dependencies[name].DegradedFraction)
+func (r reportJSON) toSelfReport() (fleet.SelfReport, error) {
+	w := fleet.SelfReport{Unready: r.Ready != nil && !*r.Ready, Draining: r.Draining}
+	for _, name := range slices.Sorted(maps.Keys(r.Dependencies)) {
+		degraded, err := fleet.Thousandths(r.Dependencies[name].DegradedFraction)
 		if err != nil {
 			return w, fmt.Errorf("dependency %q: %w", name, err)
 		}
-		w.Dependencies = append(w.Dependencies, fleet.DependencyReport{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
+		w.Dependencies = append(w.Dependencies, fleet.DependencyReport{Name: name, Degraded: degraded, Detail: r.Dependencies[name].Detail})
 	}
 	return w, w.Validate()
 }
 
 // handlePut replaces the calling instance's self-report.
-func (w *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
-	id, ok := w.authenticate(rw, r)
+func (sv *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
+	id, ok := sv.authenticate(rw, r)
 	if !ok {
 		return
 	}
@@ -227,46 +227,46 @@ func (w *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case err != nil:
-		w.reject(rw, reasonOutOfRange, http.StatusBadRequest, "invalid self-report: "+err.Error())
+		sv.reject(rw, reasonOutOfRange, http.StatusBadRequest, "invalid self-report: "+err.Error())
 	case s.Instance != "" && s.Instance != id:
-		w.reject(rw, reasonWrongInstance, http.StatusForbidden, fmt.Sprintf("instance %s cannot report on another instance", id))
-	case !w.instances.SetSelfReport(id, report):
-		w.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "the token's instance is not running on this host")
+		sv.reject(rw, reasonWrongInstance, http.StatusForbidden, fmt.Sprintf("instance %s cannot report on another instance", id))
+	case !sv.instances.SetSelfReport(id, report):
+		sv.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "the token's instance is not running on this host")
 	default:
 		rw.WriteHeader(http.StatusNoContent)
 	}
 }
 
 // handleGet responds with the calling instance's latest self-report.
-func (w *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
-	id, ok := w.authenticate(rw, r)
+func (sv *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
+	id, ok := sv.authenticate(rw, r)
 	if !ok {
 		return
 	}
-	report := w.instances.SelfReport(id)
+	report := sv.instances.SelfReport(id)
 	s := reportJSON{Instance: id, Ready: new(!report.Unready), Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
 	for _, d := range report.Dependencies {
 		s.Dependencies[d.Name] = dependencyJSON{DegradedFraction: float64(d.Degraded) / 1000, Detail: d.Detail}
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	if err := json.NewEncoder(rw).Encode(s); err != nil {
-		w.log.Debug("cannot write a self-report response", "instance", id, "error", err)
+		sv.log.Debug("cannot write a self-report response", "instance", id, "error", err)
 	}
 }
 
 // authenticate returns the instance ID in the request's token, or responds with 401.
-func (w *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
+func (sv *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	id, _, _ = strings.Cut(token, ".")
-	if !bearer || !hmac.Equal([]byte(token), []byte(w.Token(id))) {
-		w.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "missing or invalid token; send the header Authorization: Bearer $"+EnvToken)
+	if !bearer || !hmac.Equal([]byte(token), []byte(sv.Token(id))) {
+		sv.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "missing or invalid token; send the header Authorization: Bearer $"+EnvToken)
 		return "", false
 	}
 	return id, true
 }
 
-func (w *Server) reject(rw http.ResponseWriter, reason string, status int, text string) {
-	w.discarded.WithLabelValues(reason).Inc()
+func (sv *Server) reject(rw http.ResponseWriter, reason string, status int, text string) {
+	sv.discarded.WithLabelValues(reason).Inc()
 	rw.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	rw.WriteHeader(status)
 	_, _ = io.WriteString(rw, text+"\n") // the client may have disconnected

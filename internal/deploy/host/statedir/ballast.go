@@ -127,13 +127,13 @@ func preallocate(f *os.File) error {
 
 // Health returns [errcode.Exhausted] while the disk is full. Instances keep running, and the host
 // uses disk space that it reserved earlier to record stops and restarts.
-func (f *Dir) Health() error {
-	b := f.Ballast
+func (d *Dir) Health() error {
+	b := d.Ballast
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.fillErr == nil {
 		return nil
 	}
-	return errcode.New(errcode.Exhausted, "free up disk space for "+f.Root,
+	return errcode.New(errcode.Exhausted, "free up disk space for "+d.Root,
 		"the host's disk is full: %w", b.fillErr)
 }

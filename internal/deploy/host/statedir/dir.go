@@ -61,31 +61,31 @@ func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
 }
 
 // Close releases the lock.
-func (f *Dir) Close() { _ = f.lock.Close() }
+func (d *Dir) Close() { _ = d.lock.Close() }
 
 // Path returns a path within the directory.
-func (f *Dir) Path(parts ...string) string {
-	return filepath.Join(append([]string{f.Root}, parts...)...)
+func (d *Dir) Path(parts ...string) string {
+	return filepath.Join(append([]string{d.Root}, parts...)...)
 }
 
 // Write atomically and durably replaces a record.
-func (f *Dir) Write(name string, v any) error {
+func (d *Dir) Write(name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", name, err)
 	}
-	if err := f.Ballast.retryWhileFull(func() error { return f.WriteFile(f.Path(name), addChecksum(b)) }); err != nil {
+	if err := d.Ballast.retryWhileFull(func() error { return d.WriteFile(d.Path(name), addChecksum(b)) }); err != nil {
 		return errcode.Wrap(errcode.Exhausted, "", err)
 	}
 	return nil
 }
 
 // Remove deletes a record if it exists.
-func (f *Dir) Remove(name string) error {
-	if err := os.Remove(f.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+func (d *Dir) Remove(name string) error {
+	if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cannot remove %s: %w", name, err)
 	}
-	return fsutil.SyncDir(filepath.Dir(f.Path(name)))
+	return fsutil.SyncDir(filepath.Dir(d.Path(name)))
 }
 
 // CopyFile copies a file from the given offset onward, without syncing it.

@@ -59,25 +59,25 @@ func verifyChecksum(record []byte) (payload []byte, err error) {
 type checker interface{ Check(name string) error }
 
 // Read decodes a record. It returns os.ErrNotExist if the record is missing, or ErrCorrupt.
-func (f *Dir) Read(name string, into any) error {
-	b, err := os.ReadFile(f.Path(name))
+func (d *Dir) Read(name string, into any) error {
+	b, err := os.ReadFile(d.Path(name))
 	if err != nil {
-		return fmt.Errorf("cannot read %s: %w", f.Path(name), err)
+		return fmt.Errorf("cannot read %s: %w", d.Path(name), err)
 	}
 	if b, err = verifyChecksum(b); err == nil {
 		err = json.Unmarshal(b, into)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot read %s: %w: %w", f.Path(name), ErrCorrupt, err)
+		return fmt.Errorf("cannot read %s: %w: %w", d.Path(name), ErrCorrupt, err)
 	}
 	return nil
 }
 
 // renameCorrupt appends CorruptExt to a record's name, preserving it for inspection.
-func (f *Dir) renameCorrupt(name string, cause error) error {
-	f.Log.Error("renaming an unreadable record", "record", f.Path(name), "renamed_to", f.Path(name)+CorruptExt, "error", cause)
-	if err := os.Rename(f.Path(name), f.Path(name)+CorruptExt); err != nil {
-		return fmt.Errorf("cannot rename corrupt record %s: %w", f.Path(name), err)
+func (d *Dir) renameCorrupt(name string, cause error) error {
+	d.Log.Error("renaming an unreadable record", "record", d.Path(name), "renamed_to", d.Path(name)+CorruptExt, "error", cause)
+	if err := os.Rename(d.Path(name), d.Path(name)+CorruptExt); err != nil {
+		return fmt.Errorf("cannot rename corrupt record %s: %w", d.Path(name), err)
 	}
 	return nil
 }
@@ -124,11 +124,11 @@ func BackupName(name string) string { return name + ".1" }
 
 // WriteWithBackup stores two copies of a record that cannot be rebuilt from other data. The backup is
 // written first, so it is never older than the primary.
-func (f *Dir) WriteWithBackup(name string, v any) error {
-	if err := f.Write(BackupName(name), v); err != nil {
+func (d *Dir) WriteWithBackup(name string, v any) error {
+	if err := d.Write(BackupName(name), v); err != nil {
 		return err
 	}
-	return f.Write(name, v)
+	return d.Write(name, v)
 }
 
 // ReadBothCopies returns the valid copies of a record, backup first, or none if it does not exist. A

@@ -38,7 +38,7 @@ func (d Desired) Validate() error {
 		}
 		return naming.Invalidf(hint, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
 	}
-	return cmp.Or(d.checkHostNames(), d.checkTraffic(), d.Template.Validate())
+	return cmp.Or(d.checkHostNames(), d.checkTrafficPercentsAndTags(), d.Template.Validate())
 }
 
 func (d Desired) checkHostNames() error {
@@ -53,7 +53,7 @@ func (d Desired) checkHostNames() error {
 	return nil
 }
 
-func (d Desired) checkTraffic() error {
+func (d Desired) checkTrafficPercentsAndTags() error {
 	if len(d.Traffic) == 0 {
 		return nil
 	}

@@ -34,7 +34,7 @@ type Assignment struct {
 	// RevisionUID distinguishes revisions that reuse a name. A process in the slot with a different UID
 	// is stopped immediately.
 	RevisionUID string   `json:"revisionUID,omitempty"`
-	Group       string   `json:"group"`
+	Group       string   `json:"group"` // request group
 	Template    Template `json:"template"`
 	// RestartGeneration makes the host replace the process when it increases.
 	RestartGeneration int32 `json:"restartGeneration"`

@@ -34,11 +34,11 @@ func parseCluster(text string) *ClusterState {
 	return w
 }
 
-func (w *ClusterState) revision(name string) Revision {
+func (cs *ClusterState) revision(name string) Revision {
 	r := Revision{Name: name + "-00001", Service: name}
 	for i := range 10 {
 		id := fleet.SlotID(r.Name, i)
-		if ps := w.Instances[id]; len(ps) > 0 {
+		if ps := cs.Instances[id]; len(ps) > 0 {
 			r.Slots = append(r.Slots, Slot{ID: id, Host: ps[0].Host, Zone: ps[0].Host[:1]})
 		}
 	}

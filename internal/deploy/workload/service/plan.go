@@ -73,6 +73,7 @@ type planner struct {
 	cluster  *ClusterState
 }
 
+// nextWork returns the highest-priority action that the service needs, if any.
 func (p planner) nextWork() Work {
 	if reason := p.snapshot.corruptRecordMessage(); reason != "" {
 		return Work{NeedsOperator: reason}

@@ -157,13 +157,13 @@ type cachedRouteFinder struct {
 }
 
 // staleCallersFunc returns a lookup for the clients that may still use a revision's instances.
-func (h cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers {
-	if h.cluster.StaleCallers == nil {
+func (f cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers {
+	if f.cluster.StaleCallers == nil {
 		return nil
 	}
 	return func(revision string) routing.StaleCallers {
 		var ids []string
-		for _, i := range h.cluster.ByService[h.snapshot.Service] {
+		for _, i := range f.cluster.ByService[f.snapshot.Service] {
 			if i.Revision == revision && i.State != fleet.InstanceExited {
 				ids = append(ids, i.ID)
 			}
@@ -171,7 +171,7 @@ func (h cachedRouteFinder) staleCallersFunc() func(string) routing.StaleCallers 
 		if len(ids) == 0 {
 			return routing.StaleCallers{}
 		}
-		return h.cluster.StaleCallers(h.snapshot.Service, ids)
+		return f.cluster.StaleCallers(f.snapshot.Service, ids)
 	}
 }
 
@@ -195,10 +195,10 @@ func (r *Reachability) addRoute(route routetable.Route, gateway string) {
 }
 
 // routesSince returns the former routes that appear in route tables of minVersion or later.
-func (h cachedRouteFinder) routesSince(minVersion uint64) []routetable.Route {
+func (f cachedRouteFinder) routesSince(minVersion uint64) []routetable.Route {
 	var out []routetable.Route
-	ended := h.snapshot.Routes.Version // the sequence at which the route was replaced
-	for _, p := range h.snapshot.Routes.Value.Earlier {
+	ended := f.snapshot.Routes.Version // the sequence at which the route was replaced
+	for _, p := range f.snapshot.Routes.Value.Earlier {
 		if ended <= minVersion {
 			break
 		}
@@ -227,29 +227,29 @@ func (s *Snapshot) NextRoutesRecord(route routetable.Route, sagaID, reason strin
 }
 
 // formerRoutesInUse returns the service's previously published routes that a gateway may still use.
-func (h cachedRouteFinder) formerRoutesInUse() []PublishedRoute {
+func (f cachedRouteFinder) formerRoutesInUse() []PublishedRoute {
 	n := 0
-	for _, g := range h.cluster.Gateways {
-		floor, _ := g.oldestTableFor(h.snapshot.Service, h.cluster) // zero if unknown
-		n = max(n, len(h.routesSince(floor)))
+	for _, g := range f.cluster.Gateways {
+		floor, _ := g.oldestTableFor(f.snapshot.Service, f.cluster) // zero if unknown
+		n = max(n, len(f.routesSince(floor)))
 	}
-	return slices.Clone(h.snapshot.Routes.Value.Earlier[:n])
+	return slices.Clone(f.snapshot.Routes.Value.Earlier[:n])
 }
 
 // worstCaseRoutes returns the route history to assume if the routes record is missing or corrupt. In
 // it, gateways may route to any revision that is not retired.
-func (h cachedRouteFinder) worstCaseRoutes() []PublishedRoute {
+func (f cachedRouteFinder) worstCaseRoutes() []PublishedRoute {
 	var plan routetable.Route
-	for _, r := range h.snapshot.Revisions {
+	for _, r := range f.snapshot.Revisions {
 		if r.Value.State == RevisionRetired {
 			continue
 		}
 		plan.Splits = append(plan.Splits, routetable.Split{Revision: r.Value.Name, Group: r.Value.RequestGroup(), Allowed: []string{r.Value.Name}})
 	}
-	if !h.snapshot.Catalog.Exists() || len(plan.Splits) == 0 || h.snapshot.Catalog.Value.Latest == "" {
+	if !f.snapshot.Catalog.Exists() || len(plan.Splits) == 0 || f.snapshot.Catalog.Value.Latest == "" {
 		return nil
 	}
-	plan.Service = h.snapshot.Service
+	plan.Service = f.snapshot.Service
 	return []PublishedRoute{{Route: plan}}
 }
 

@@ -30,7 +30,8 @@ const (
 	KindSubscriberCount = "population" // always "subscribers"; stores the number of view subscribers
 )
 
-// Desired is the requested state of a service. Every change increments Generation.
+// Desired is the requested state of a service. Every change increments Generation. AbortedGeneration,
+// RequestedGeneration and TrafficGeneration each remember one value of Generation.
 type Desired struct {
 	Service    string `json:"service"`
 	Generation int32  `json:"generation"`
@@ -43,7 +44,7 @@ type Desired struct {
 	HostNames []string `json:"hostNames,omitempty"`
 	// Traffic is the requested split. If empty, the latest revision gets all traffic.
 	Traffic []Target `json:"traffic,omitempty"`
-	// RestartGeneration is incremented to restart every instance.
+	// RestartGeneration is a separate counter. Incrementing it restarts every instance.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// Force is changed to create a new revision from an unchanged template.
 	Force string `json:"force,omitempty"`
@@ -57,8 +58,8 @@ type Desired struct {
 	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
 	// TrafficGeneration is the generation of the last traffic command.
 	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
-	// PreviousSettings holds the settings from before the requested deploy. They apply until it
-	// finishes and are restored if it is aborted. Nil means that they are unchanged.
+	// PreviousSettings holds Instances, HostNames and Traffic as they were before the requested deploy.
+	// The old values apply until the deploy finishes, and an abort restores them. Nil means unchanged.
 	PreviousSettings *Settings `json:"previousSettings,omitempty"`
 	// By and At are the author and time of this generation, for display only.
 	By string    `json:"by,omitempty"`

@@ -63,9 +63,9 @@ func (s *Snapshot) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
 // It includes every reported revision, so that none is stopped too early. It is never published.
-func (h cachedRouteFinder) guessCachedRoute() routetable.Route {
-	plan := routetable.Route{Service: h.snapshot.Service}
-	for _, i := range h.cluster.ByService[h.snapshot.Service] {
+func (f cachedRouteFinder) guessCachedRoute() routetable.Route {
+	plan := routetable.Route{Service: f.snapshot.Service}
+	for _, i := range f.cluster.ByService[f.snapshot.Service] {
 		if !RoutesTo(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}

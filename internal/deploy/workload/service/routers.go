@@ -47,23 +47,23 @@ func (s *Snapshot) RoutingStatus(cs *ClusterState, subs routing.Subscriptions) r
 }
 
 // gatewayStatus returns g's routing status, including the old revisions that it may still route to.
-func (h cachedRouteFinder) gatewayStatus(g KnownGateway) routing.Router {
+func (f cachedRouteFinder) gatewayStatus(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
-	r.State, r.StatusText = g.syncState(h.snapshot, h.cluster)
+	r.State, r.StatusText = g.syncState(f.snapshot, f.cluster)
 	r.Serving, r.Persisted = g.TableVersions()
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
-	floor, unknown := g.oldestTableFor(h.snapshot.Service, h.cluster)
+	floor, unknown := g.oldestTableFor(f.snapshot.Service, f.cluster)
 	if unknown {
 		r.RoutesUnknown = true
 		r.StaleRevisions, r.WaitCondition = []string{"anything"}, "it applies and saves the current routes, or is retired"
 		return r
 	}
-	for _, p := range h.routesSince(floor) {
+	for _, p := range f.routesSince(floor) {
 		for _, split := range p.Splits {
 			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
-				if !split.Hold && !RoutesTo(h.snapshot.Routes.Value.Current, rev) && !slices.Contains(r.StaleRevisions, rev) {
+				if !split.Hold && !RoutesTo(f.snapshot.Routes.Value.Current, rev) && !slices.Contains(r.StaleRevisions, rev) {
 					r.StaleRevisions = append(r.StaleRevisions, rev)
 				}
 			}
@@ -71,7 +71,7 @@ func (h cachedRouteFinder) gatewayStatus(g KnownGateway) routing.Router {
 	}
 	if len(r.StaleRevisions) > 0 {
 		slices.Sort(r.StaleRevisions)
-		r.WaitCondition = fmt.Sprintf("it applies and saves route version %d or later, or is retired", h.snapshot.Routes.Version)
+		r.WaitCondition = fmt.Sprintf("it applies and saves route version %d or later, or is retired", f.snapshot.Routes.Version)
 	}
 	return r
 }

@@ -71,13 +71,13 @@ type byteCountingDialer struct {
 // connectBytes estimates the cost of opening and closing a connection: seven empty packets.
 const connectBytes = 7 * 52
 
-func (w *byteCountingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	w.bytes.Add(connectBytes)
-	c, err := w.dial(ctx, network, address)
+func (d *byteCountingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	d.bytes.Add(connectBytes)
+	c, err := d.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &byteCountingConn{c, w}, nil
+	return &byteCountingConn{c, d}, nil
 }
 
 type byteCountingConn struct {

@@ -17,8 +17,8 @@ type Assignment struct {
 	crossZone bool
 }
 
-func (p Assignment) equal(q Assignment) bool {
-	return p.crossZone == q.crossZone && slices.Equal(p.Probers, q.Probers)
+func (a Assignment) equal(q Assignment) bool {
+	return a.crossZone == q.crossZone && slices.Equal(a.Probers, q.Probers)
 }
 
 // MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.

@@ -56,7 +56,7 @@ func (sc *Scheduler) updateAssignments(ctx context.Context) (ok bool) {
 		sc.abandonPlan(p)
 		return sc.updateAssignments(ctx)
 	}
-	for part := range slices.Chunk(p.writes(), maxProbersPerCommit) {
+	for part := range slices.Chunk(p.proberRecordWrites(), maxProbersPerCommit) {
 		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
 				sc.cfg.Log.Warn("cannot store the probe assignment; keeping the previous one", "error", err)
@@ -159,10 +159,10 @@ func (p *plan) compute() {
 	}
 }
 
-func (p *plan) writes() []store.Write {
+func (p *plan) proberRecordWrites() []store.Write {
 	writes := p.recordDeletes
 	for _, r := range p.changedRecords {
-		writes = append(writes, r.write())
+		writes = append(writes, r.toStoreWrite())
 	}
 	return writes
 }

@@ -46,7 +46,7 @@ type ProberRecord struct {
 
 func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber, Name: r.Name} }
 
-func (r ProberRecord) write() store.Write {
+func (r ProberRecord) toStoreWrite() store.Write {
 	b, err := json.Marshal(r)
 	if err != nil { // unreachable
 		panic("discovery: cannot encode a prober: " + err.Error())

@@ -227,8 +227,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 
 // isRoutineSuccess reports whether r is not worth saving for display: it is a success without
 // details, and there is no saved result to replace.
-func (x *Target) isRoutineSuccess(r ProbeResult) bool {
-	return r.Result == eligibility.Good && r.Detail == "" && len(x.Results) == 0
+func (t *Target) isRoutineSuccess(r ProbeResult) bool {
+	return r.Result == eligibility.Good && r.Detail == "" && len(t.Results) == 0
 }
 
 // maxDetailBytes limits the retained length of ProbeResult.Detail.

@@ -45,8 +45,8 @@ type LastResult struct {
 	Detail string
 }
 
-func (x *Target) assignedTo(prober uint32) bool {
-	return !x.stopped && slices.Contains(x.Probers, prober)
+func (t *Target) assignedTo(prober uint32) bool {
+	return !t.stopped && slices.Contains(t.Probers, prober)
 }
 
 // Track starts, updates or stops the probing of an instance. An instance is probed from when it first

@@ -68,37 +68,37 @@ type cachedReport struct {
 }
 
 // sendListings sends every host's instance list to discovery, and drops hosts that are gone.
-func (r *forwarder) sendListings() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	states := r.hosts.States()
-	r.listings = r.listings[:0]
+func (f *forwarder) sendListings() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	states := f.hosts.States()
+	f.listings = f.listings[:0]
 	for i := range states {
 		h := &states[i]
-		c := r.reports[h.Name]
-		if c == nil || c.zone != h.Zone || !sameInstances(c.raw, h.Instances) {
+		c := f.reports[h.Name]
+		if c == nil || c.zone != h.Zone || !equalInstances(c.raw, h.Instances) {
 			c = &cachedReport{zone: h.Zone, converted: instancesOnHost(h)}
-			r.reports[h.Name] = c
+			f.reports[h.Name] = c
 		}
 		c.raw, c.present = h.Instances, true
-		r.listings = append(r.listings, source.Listing{
+		f.listings = append(f.listings, source.Listing{
 			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
 			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
 			ReadinessCurrent: h.Connected && h.SinceLastSeen <= maxHeartbeatAge,
 			ExitExpected:     func(x registry.Instance) bool { return exitExpected(h, x) },
 		})
 	}
-	r.sink.SetListings(r.listings...)
-	for name, c := range r.reports {
+	f.sink.SetListings(f.listings...)
+	for name, c := range f.reports {
 		if !c.present {
-			delete(r.reports, name)
-			r.sink.Forget(name)
+			delete(f.reports, name)
+			f.sink.Forget(name)
 		}
 		c.present = false
 	}
 }
 
-func sameInstances(a, b []fleet.Instance) bool {
+func equalInstances(a, b []fleet.Instance) bool {
 	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
 }
 

@@ -66,6 +66,8 @@ type Source struct {
 	leases map[string]*lease // by instance ID
 }
 
+// lease is a registration that must be renewed. The instance may still be serving after the lease
+// expires, so its port is checked before it is removed.
 type lease struct {
 	registry.Instance
 	renewedTick int64 // when the lease was last renewed

@@ -248,22 +248,22 @@ type blobCollector struct {
 	found  []bucket.Info
 }
 
-func (l *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
+func (c *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err := cmp.Or(err, l.ctx.Err()); err != nil {
+	if err := cmp.Or(err, c.ctx.Err()); err != nil {
 		return err
 	}
 	if d.IsDir() {
 		dir := namePrefix(filePath)
-		if !strings.HasPrefix(dir, l.prefix) && !strings.HasPrefix(l.prefix, dir) {
+		if !strings.HasPrefix(dir, c.prefix) && !strings.HasPrefix(c.prefix, dir) {
 			return fs.SkipDir
 		}
 		return nil
 	}
 	n, ok := blobName(filePath)
-	if !ok || !strings.HasPrefix(n, l.prefix) {
+	if !ok || !strings.HasPrefix(n, c.prefix) {
 		return nil
 	}
 	st, err := d.Info()
@@ -273,6 +273,6 @@ func (l *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
 	if err != nil {
 		return err
 	}
-	l.found = append(l.found, blobInfo(n, st))
+	c.found = append(c.found, blobInfo(n, st))
 	return nil
 }

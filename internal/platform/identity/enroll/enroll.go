@@ -100,6 +100,7 @@ func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.L
 	return e
 }
 
+// checkReady returns an error if there is no usable certificate or a CA mismatch was detected.
 func (e *Enroller) checkReady() error {
 	_, err := e.Keys.Current()
 	e.mu.Lock()

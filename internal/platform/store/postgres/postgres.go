@@ -69,15 +69,15 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-func (l timeouts) withDefaults() timeouts {
+func (t timeouts) withDefaults() timeouts {
 	defaults := map[*time.Duration]time.Duration{
-		&l.connect: 5 * time.Second, &l.read: 30 * time.Second, &l.lock: 10 * time.Second, &l.idle: 5 * time.Second,
-		&l.commit: 15 * time.Second, &l.resolve: 15 * time.Second, &l.poll: 5 * time.Second,
+		&t.connect: 5 * time.Second, &t.read: 30 * time.Second, &t.lock: 10 * time.Second, &t.idle: 5 * time.Second,
+		&t.commit: 15 * time.Second, &t.resolve: 15 * time.Second, &t.poll: 5 * time.Second,
 	}
 	for field, value := range defaults {
 		*field = cmp.Or(*field, value)
 	}
-	return l
+	return t
 }
 
 // readPoolSize is the number of connections shared by Get, List and lagging watchers.

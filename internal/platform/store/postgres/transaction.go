@@ -141,11 +141,11 @@ func (t *batchTx) evaluate(r *queue.Request) (store.Result, error) {
 }
 
 // resultForRetry returns the original result for a retried request. It fails if the content differs.
-func (d committedTxn) resultForRetry(r *queue.Request) (store.Result, error) {
-	if !bytes.Equal(d.digest, r.Digest[:]) {
-		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Txn.ID, d.sequence)
+func (t committedTxn) resultForRetry(r *queue.Request) (store.Result, error) {
+	if !bytes.Equal(t.digest, r.Digest[:]) {
+		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Txn.ID, t.sequence)
 	}
-	return store.Result{Sequence: d.sequence, Repeated: true}, nil
+	return store.Result{Sequence: t.sequence, Repeated: true}, nil
 }
 
 // writeOne applies w in memory and appends the resulting change, if any, to c.

@@ -89,7 +89,7 @@ func (f *openFiles) trackWAL() error {
 func (f *openFiles) check() error {
 	for _, files := range []map[string]fs.FileInfo{f.locked, f.wal} {
 		for path, st := range files {
-			if err := checkSameFile(path, st); err != nil {
+			if err := checkFileNotReplaced(path, st); err != nil {
 				return err
 			}
 		}
@@ -97,7 +97,7 @@ func (f *openFiles) check() error {
 	return nil
 }
 
-func checkSameFile(path string, want fs.FileInfo) error {
+func checkFileNotReplaced(path string, want fs.FileInfo) error {
 	got, err := os.Stat(path)
 	if err != nil {
 		return goneIfMissing(path, err)

@@ -160,41 +160,41 @@ type Replica struct {
 func NewReplica() *Replica { return &Replica{Documents: map[store.Key]store.Document{}} }
 
 // Add applies a commit. It returns an error if the commit is out of order or inconsistent.
-func (m *Replica) Add(c store.Commit) error {
-	if c.Sequence <= m.Sequence {
-		return fmt.Errorf("commit %d was delivered after commit %d", c.Sequence, m.Sequence)
+func (replica *Replica) Add(c store.Commit) error {
+	if c.Sequence <= replica.Sequence {
+		return fmt.Errorf("commit %d was delivered after commit %d", c.Sequence, replica.Sequence)
 	}
-	m.Sequence = c.Sequence
-	m.Commits++
+	replica.Sequence = c.Sequence
+	replica.Commits++
 	for _, x := range c.Changes {
-		_, exists := m.Documents[x.Key]
+		_, exists := replica.Documents[x.Key]
 		switch {
 		case x.Version != c.Sequence:
 			return fmt.Errorf("commit %d contains %s with mismatched version %d", c.Sequence, x.Key, x.Version)
 		case x.Deleted && !exists:
 			return fmt.Errorf("commit %d deletes %s, which does not exist", c.Sequence, x.Key)
 		case x.Deleted:
-			delete(m.Documents, x.Key)
+			delete(replica.Documents, x.Key)
 		default:
-			m.Documents[x.Key] = x.Document
+			replica.Documents[x.Key] = x.Document
 		}
 	}
 	return nil
 }
 
-// watchUntil adds the store's commits to m, restarting the watch at random. It stops at
+// watchUntil adds the store's commits to replica, restarting the watch at random. It stops at
 // *finalSequence, which is valid only once finalKnown is closed.
-func (m *Replica) watchUntil(s *fixture, r *rand.Rand, finalKnown <-chan struct{}, finalSequence *uint64) {
+func (replica *Replica) watchUntil(s *fixture, r *rand.Rand, finalKnown <-chan struct{}, finalSequence *uint64) {
 	for {
-		w, err := s.Watch(s.ctx, m.Sequence)
+		w, err := s.Watch(s.ctx, replica.Sequence)
 		if err != nil {
-			s.Errorf("watch from %d: %v", m.Sequence, err)
+			s.Errorf("watch from %d: %v", replica.Sequence, err)
 			return
 		}
 		for range 1 + r.IntN(30) {
 			select {
 			case <-finalKnown:
-				if m.Sequence >= *finalSequence {
+				if replica.Sequence >= *finalSequence {
 					w.Close()
 					return
 				}
@@ -210,7 +210,7 @@ func (m *Replica) watchUntil(s *fixture, r *rand.Rand, finalKnown <-chan struct{
 					}
 				default:
 				}
-				err = m.Add(c)
+				err = replica.Add(c)
 			}
 			if err != nil {
 				s.Errorf("watcher: %v", err)

@@ -305,21 +305,21 @@ type serverLog struct {
 
 const maxOutputBytes = 64 << 10
 
-func (o *serverLog) Write(b []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.text = append(o.text, b...)
-	if bytes.Contains(o.text, []byte("system is ready to accept")) {
-		o.once.Do(func() { close(o.ready) })
+func (l *serverLog) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.text = append(l.text, b...)
+	if bytes.Contains(l.text, []byte("system is ready to accept")) {
+		l.once.Do(func() { close(l.ready) })
 	}
-	if n := len(o.text) - maxOutputBytes; n > 0 {
-		o.text = slices.Delete(o.text, 0, n)
+	if n := len(l.text) - maxOutputBytes; n > 0 {
+		l.text = slices.Delete(l.text, 0, n)
 	}
 	return len(b), nil
 }
 
-func (o *serverLog) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return string(o.text)
+func (l *serverLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return string(l.text)
 }

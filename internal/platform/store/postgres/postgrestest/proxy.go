@@ -37,9 +37,9 @@ type Proxy struct {
 
 type proxiedConn struct{ client, server net.Conn }
 
-func (l *proxiedConn) close() {
-	_ = l.client.Close()
-	_ = l.server.Close()
+func (c *proxiedConn) close() {
+	_ = c.client.Close()
+	_ = c.server.Close()
 }
 
 // Proxy starts a proxy for s, and stops it when the test finishes.
