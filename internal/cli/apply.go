@@ -114,7 +114,7 @@ type applyResult struct {
 
 // submitManifest uploads a manifest's executable, if any, and submits its deploy request.
 func (inv *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, error) {
-	base, err := inv.baseSettings(cl, d.Metadata.Name)
+	base, err := inv.baseSettings(cl, d.Metadata.Name, inv.env.Stderr)
 	if err != nil {
 		return applyResult{}, err
 	}
@@ -196,7 +196,7 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	defer cl.close()
 	out := []manifest.Difference{}
 	for _, d := range all {
-		base, err := c.baseSettings(cl, d.Metadata.Name)
+		base, err := c.baseSettings(cl, d.Metadata.Name, c.env.Stderr)
 		if err != nil {
 			return err
 		}

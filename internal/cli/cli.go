@@ -245,6 +245,13 @@ func usageHint(err error, args []string) string {
 		}
 		if node != nil {
 			help = node.FullPath()
+			if len(node.Children) > 0 && strings.HasPrefix(err.Error(), "unexpected argument") {
+				var names []string
+				for _, child := range node.Children {
+					names = append(names, child.Name)
+				}
+				return fmt.Sprintf("Available subcommands: %s. Try `%s --help`.", strings.Join(names, ", "), help)
+			}
 		}
 	}
 	at := slices.Index(args, "deploy")

@@ -3,9 +3,11 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -54,7 +56,8 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	base, err := c.baseSettings(cl, cmd.Name)
+	var notice strings.Builder // printed only if the deploy is accepted
+	base, err := c.baseSettings(cl, cmd.Name, &notice)
 	if err != nil {
 		return err
 	}
@@ -71,6 +74,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
+	fmt.Fprint(c.env.Stderr, notice.String())
 	if resp.Msg.GetMessage() != "" {
 		fmt.Fprintln(c.env.Stderr, sanitize(resp.Msg.GetMessage()))
 	}
@@ -118,7 +122,7 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 }
 
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
-func (inv *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service, error) {
+func (inv *invocation) baseSettings(cl *client, name string, notice io.Writer) (*fairleadv1.Service, error) {
 	resp, err := cl.GetService(inv.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
 	if err = apiError(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
@@ -127,7 +131,7 @@ func (inv *invocation) baseSettings(cl *client, name string) (*fairleadv1.Servic
 		return nil, err
 	}
 	if base := resp.Msg.GetLastSuccessful(); base != nil {
-		fmt.Fprintf(inv.env.Stderr, "The previous rollout of %s has not succeeded. "+
+		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
 			"Starting from the settings of the last successful deploy.\n", name)
 		return base, nil
 	}

@@ -96,8 +96,8 @@ func (inv *invocation) decideEjections(cl *client, f ejectionFlags, accept bool)
 // printFractionGuards prints a line for each request group and zone in which the fraction guard is active.
 func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.FractionGuardStatus) {
 	for _, g := range guards {
-		zone := zoneText(g.GetZone())
-		p.line("guard     too few healthy instances of %s in %s (%d of %d) since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), fractionGuardEffectText(serviceName, g))
+		p.line("guard     Only %d of %d instances of %s%s are healthy. %s. (since %s)", g.GetInRotation(), g.GetCounted(),
+			g.GetGroup(), zoneSuffix(g.GetZone()), fractionGuardEffectText(serviceName, g), formatTime(g.GetSince()))
 	}
 }
 
@@ -105,15 +105,15 @@ func (p *printer) printFractionGuards(serviceName string, guards []*fairleadv1.F
 func fractionGuardEffectText(serviceName string, g *fairleadv1.FractionGuardStatus) string {
 	switch {
 	case g.GetMode() == "honor":
-		return "unhealthy instances are still removed (mode honor)"
+		return "Unhealthy instances receive no traffic, so the others may be overloaded"
 	case g.GetMode() != "hold":
-		return "routing to all instances regardless of health (mode serve-all)"
+		return "Unhealthy instances still receive traffic, in case the health check is wrong"
 	case g.GetDecision() == "":
-		return "removals need operator approval (mode hold); run `fairlead health guard accept|decline " + serviceName + "`"
+		return "Removing unhealthy instances from rotation needs approval: run `fairlead health guard accept|decline " + serviceName + "`"
 	case g.GetDecision() == "accepted":
-		return "removals accepted by " + orDash(g.GetDecidedBy())
+		return "Removals accepted by " + orDash(g.GetDecidedBy())
 	}
-	return "unhealthy instances stay in rotation; removals declined by " + orDash(g.GetDecidedBy())
+	return "Unhealthy instances stay in rotation; removals declined by " + orDash(g.GetDecidedBy())
 }
 
 type healthHistoryCmd struct {

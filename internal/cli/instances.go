@@ -47,7 +47,15 @@ func (inv *invocation) explainInstance(cl *client, service, instance string) err
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
 	return callAndPrint(inv, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
 		i := m.GetInstance()
-		inv.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), inv.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
+		state, traffic := inv.out.colorize(bold, verdictText(i)), "receives no traffic"
+		state += map[string]string{"eligible": " (healthy)", "ineligible": " for traffic", "unknown": " health"}[verdictText(i)]
+		if i.GetSince() != nil {
+			state += " since " + formatTime(i.GetSince())
+		}
+		if i.GetWeight() > 0 {
+			traffic = "load-balancing weight " + formatPercent(i.GetWeight())
+		}
+		inv.out.line("%s/%s: %s; %s", m.GetService(), i.GetId(), state, traffic)
 		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
 		if i.GetHostUnreachable() {
 			inv.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")

@@ -236,6 +236,9 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 		inv.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
 		return nil
 	}
+	if op.verb == "abort" {
+		inv.out.line("abort of %s completed", op.service)
+	}
 	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
 		inv.printURL(cl, op, result.GetUrl())

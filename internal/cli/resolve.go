@@ -68,7 +68,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	}
 	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
-			p.line("%s     ignoring health in %s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneText(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
+			p.line("%s     ignoring health%s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneSuffix(k.GetZone()), k.GetGroup(), k.GetInRotation(), k.GetCounted())
 		}
 	}
 	if m.GetNackReason() != "" {
@@ -96,11 +96,11 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 	return fmt.Sprintf("from %s; control plane unreachable for %s", m.GetSource(), age)
 }
 
-func zoneText(zone string) string {
+func zoneSuffix(zone string) string {
 	if zone == "" {
-		return "zones with too few instances to count separately"
+		return ""
 	}
-	return "zone " + zone
+	return " in zone " + zone
 }
 
 // weightText formats an endpoint's weight as a percentage, or the reason that it gets no traffic.

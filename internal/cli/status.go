@@ -44,7 +44,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
 	}
 	if s.GetWarm() != "" {
-		p.line("warm           %s keeps running until %s for instant rollback", s.GetWarm(), formatTime(s.GetWarmUntil()))
+		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
 	}
 	p.printRoutes(s.GetRoutes(), s.GetService())
 	p.printStrandedCredits(s.GetMissingCredits())

@@ -66,7 +66,7 @@ func (x *exchange) isLocalClient() bool {
 	return ok && addr.IP.IsLoopback()
 }
 
-// unknownHostMessage returns the 404 text, which lists known host names and an example request.
+// unknownHostMessage returns the 404 text, which lists known host names and a next step.
 func unknownHostMessage(ix *routeIndex, r *http.Request) string {
 	text := fmt.Sprintf("no route for host name %.255q", normalizeHostname(r.Host))
 	if len(ix.hostnames) == 0 {
@@ -76,6 +76,9 @@ func unknownHostMessage(ix *routeIndex, r *http.Request) string {
 	text += "; known host names: " + strings.Join(shown, ", ")
 	if more := len(ix.hostnames) - len(shown); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
+	}
+	if name := normalizeHostname(r.Host); strings.Contains(name, ".") && net.ParseIP(name) == nil {
+		return text + "; a service has no route until a deploy succeeds: check the name and run `fairlead get`"
 	}
 	at := "ADDRESS"
 	if a, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {

@@ -27,7 +27,9 @@ func TestRouting_UnknownHostListsKnownHosts(t *testing.T) {
 	}
 	r.tables.publish(1, routes...)
 	resp, body := r.get("nobody.example", "/")
-	wantResponse(t, resp, body, 404, "unknown-host", `"nobody.example"`, "s00.localhost, s01.localhost", "and 5 more",
+	wantResponse(t, resp, body, 404, "unknown-host", `"nobody.example"`, "s00.localhost, s01.localhost", "and 5 more", "`fairlead get`")
+	resp, body = r.get("127.0.0.1", "/")
+	wantResponse(t, resp, body, 404, "unknown-host",
 		"curl -H 'Host: s00.localhost' "+r.url+"/")
 	if n := strings.Count(body, ".localhost,"); n > 20 {
 		t.Errorf("the response lists %d hosts, want at most 20", n)

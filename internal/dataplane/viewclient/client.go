@@ -30,7 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config configures a Client. Name, Dir and Servers are required.
+// Config configures a Client. Name, Dir and Servers are required, as is either Dial or Connect.
 type Config struct {
 	// Name is the subscriber's name, which must match its certificate.
 	Name string
@@ -44,12 +44,12 @@ type Config struct {
 	Servers []string
 	// Relays controls the use of relays that the control plane advertises.
 	Relays RelayPolicy
-	// Leader, if set, returns the control-plane leader's address, or "" while it is unreachable. A
-	// client that is connected to a relay moves to that address.
+	// Leader, if set, lets a client leave a relay once the control plane is reachable again. It returns
+	// the leader's address to reconnect to, or "" to stay on the relay.
 	Leader func() string
 	// Forwarder, set only by relays, receives the updates to pass on to their own subscribers.
 	Forwarder Forwarder
-	// Dial must include transport credentials.
+	// Dial holds gRPC options, which must include transport credentials. Unused if Connect is set.
 	Dial []grpc.DialOption
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
@@ -64,11 +64,12 @@ type Config struct {
 
 	// NameFunc, if set, overrides Name on each connection.
 	NameFunc func() string
-	// OnConnect, if set, runs once a server accepts the stream. It must return when its context is
-	// done.
+	// OnConnect, if set, runs in its own goroutine each time a server accepts the view stream. It can
+	// make other RPCs on the same connection, and must return when its context is done.
 	OnConnect func(context.Context, grpc.ClientConnInterface)
-	// Connect, if set, replaces the default dialer. It calls onAccept once the transport is connected.
-	Connect func(address string, onAccept func()) (Conn, error)
+	// Connect, if set, replaces the default dialer. It should call extendTimeout once the socket is
+	// open, to give a reachable but busy server more time to respond.
+	Connect func(address string, extendTimeout func()) (Conn, error)
 	// MaxBackoff caps the reconnect backoff. The default is 1s.
 	MaxBackoff time.Duration
 	// OnEvent, if set, is called when the connection or a subscription changes.

@@ -101,15 +101,15 @@ type Conn interface {
 	Close() error
 }
 
-// dial creates a gRPC connection. It calls onAccept between connecting and the TLS handshake, so that
-// the caller can extend its timeout for a server that is busy but reachable.
-func (c *Config) dial(address string, onAccept func()) (Conn, error) {
+// dial creates a gRPC connection. It calls extendTimeout between connecting and the TLS handshake, to
+// give a reachable but busy server more time to respond.
+func (c *Config) dial(address string, extendTimeout func()) (Conn, error) {
 	options := []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize))}
 	if !proxied(address) { // a custom dialer would bypass grpc-go's proxy support
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			conn, err := connect(ctx, address)
 			if err == nil {
-				onAccept()
+				extendTimeout()
 			}
 			return conn, err
 		}))

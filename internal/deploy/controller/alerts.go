@@ -174,8 +174,8 @@ func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duratio
 	for name := range w.GatewayByHost {
 		if g := w.ReachableOnlyVia(name); g != "" && termAge >= reportTimeout {
 			out = append(out, newAlert(ReasonHostPartitioned, details{"host": name, "gateway": g},
-				"Host $host is connected to gateway $gateway but not to the control plane. Its instances "+
-					"keep serving, but cannot be stopped or replaced. Check its network."))
+				"Host $host is disconnected from the control plane, but gateway $gateway last reported it as connected. Its instances "+
+					"may still be serving, but cannot be stopped or replaced. Check that `fairlead host` is running there, then its network."))
 		}
 	}
 	return out, unreachable

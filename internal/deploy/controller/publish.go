@@ -48,7 +48,7 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.R
 	}
 	r.SetEffect("published", service.RouteText(route))
 	r.Stage(
-		p.routesWrite(s, route, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
+		p.routesWrite(s, route, r.Record.ID, r.Record.Kind+" operation, generation "+fmt.Sprint(r.Record.Generation)),
 		p.op.eventWrite(r.Record, "routes", routesPublishedEvent(route)),
 	)
 	if err := r.Checkpoint(ctx); err != nil {

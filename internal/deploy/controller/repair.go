@@ -57,7 +57,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
-	if _, err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "restarted missing instances because {cause}", work.Reason))); err != nil {
+	if _, err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "starting instances because {cause}", work.Reason))); err != nil {
 		return err
 	}
 	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {

@@ -82,14 +82,13 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 	}
 }
 
-// sendTable builds the route table and sends it to the gateways if it has changed. After a load from
-// the store, it sends nothing while any routes disagree with the catalog, as they may be corrupt.
-// That pause lasts at most routeVerifyTimeout; gateways use their cached tables meanwhile.
+// sendTable sends the route table to the gateways if it has changed. It sends nothing while newly
+// loaded routes look corrupt, for at most routeVerifyTimeout.
 func (f *routeFeed) sendTable() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.unverifiedSince.IsZero() && time.Since(f.unverifiedSince) < routeVerifyTimeout && f.anyRoutesUnverified() {
-		return
+		return // gateways keep using their cached tables
 	}
 	f.unverifiedSince = time.Time{}
 	routes, at := f.cache.publishedRoutes()

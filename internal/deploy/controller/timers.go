@@ -162,7 +162,8 @@ func (t *timers) refreshHostContacts(gateways []service.KnownGateway) map[string
 	return out
 }
 
-// clearObsolete drops timers that the service no longer needs, as when a revision is reused.
+// clearObsolete cancels a service's cleanup timers for revisions and processes that are needed again
+// or already cleaned up. It also drops the retry delays of finished sagas.
 func (t *timers) clearObsolete(s *service.Snapshot) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -52,7 +52,7 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 		r.SetText("the revisions that will receive traffic are already running")
 		return nil
 	}
-	r.SetText("%s restarted", plural(started, "revision"))
+	r.SetText("%s now ready for traffic", plural(started, "revision"))
 	return nil
 }
 

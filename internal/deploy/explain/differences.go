@@ -141,7 +141,7 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	case slices.ContainsFunc(r.Slots, hostLost):
 		short("AwaitingHost", "Waiting for their host to reconnect, or for replacements on another host.")
 	default:
-		short("InstancesRestarting", "The others are being restarted.")
+		short("InstancesRestarting", "Instances that exit are restarted; those that only fail their ready path are not.")
 	}
 	return out
 }

@@ -216,7 +216,7 @@ func TestExplain_RevisionNeverReady(t *testing.T) {
 func TestExplain_ExclusiveHandover(t *testing.T) {
 	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
-		Service: "shop", Current: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
+		Service: "shop", Current: service.WithQueueing(plan(2)), Reason: "deploy operation, generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
 	f.Cluster.Instances, f.Cluster.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}

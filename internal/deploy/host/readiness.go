@@ -162,6 +162,9 @@ func (inst *instance) trackListenerLocked(result readinessResult, timeout time.D
 	switch {
 	case result.Listening(): // even if the HTTP check fails: a restart would not fix a broken dependency
 		inst.lastListening, inst.listenerLost = time.Now(), false
+		if inst.wasLive && !result.ready && result.Detail != "" {
+			result.Detail = "was ready earlier, but " + result.Detail
+		}
 	case inst.wasLive && !result.Unknown:
 		elapsed := time.Since(inst.lastListening)
 		detail := fmt.Sprintf("no longer listens on its PORT %d (last seen listening %.0fs ago)", inst.rec.Port, elapsed.Seconds())

@@ -11,15 +11,15 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Instance is one instance of a service, with its registry state and verdict.
+// Instance is the input from which an [Assembler] builds one endpoint of a view.
 type Instance struct {
-	view.Endpoint       // Weight does not include slow start
-	SlowStartFactor int // weight multiplier, in thousandths
-	SlowStartDone   bool
-	// The instance's lifecycle state in the registry. Removed means that its source removed it.
-	EverReady, Terminating, Removed bool
-	// Overridden is set if an operator has taken the instance out of rotation.
-	Overridden bool
+	view.Endpoint        // address, verdict, and weight before SlowStartFactor is applied
+	SlowStartFactor int  // scales Weight while traffic to the instance ramps up; 1000 means 100%
+	SlowStartDone   bool // traffic has finished ramping up
+	EverReady       bool // the instance has been ready at least once
+	Terminating     bool // the instance is shutting down
+	Removed         bool // the instance's source no longer lists it
+	Overridden      bool // an operator has taken the instance out of rotation
 }
 
 func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {

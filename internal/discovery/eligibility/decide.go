@@ -75,7 +75,7 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 	return ch, false, s.nextEvaluationTick(c, nowTick)
 }
 
-// lastSampleAt returns the second of the latest probe, self-report or request result.
+// lastSampleAt returns the tick of the latest probe, self-report or request result.
 func (s *State) lastSampleAt() int64 {
 	return max(s.Probes.Last, s.Self.At, s.Outcomes.Last, s.Outcomes.Refused)
 }

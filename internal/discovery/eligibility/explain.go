@@ -153,7 +153,7 @@ func (s *State) describeSelfReport(c *Params, a *assessment, nowTick int64) stri
 	case s.Self.Draining:
 		return "self-report: draining"
 	case !s.Self.Ready:
-		return "self-report: not ready"
+		return "readiness: not ready (from the readiness check or the instance's own report)"
 	case s.Self.Worst > 0 && int(s.Self.WorstIndex) < len(c.Dependencies):
 		return fmt.Sprintf("self-report: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, formatPercent(s.Self.Worst))
 	}

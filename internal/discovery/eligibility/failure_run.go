@@ -10,7 +10,7 @@ import (
 // instances. It has no fixed time window, so it detects failures even at low traffic. Copies of a
 // [State] share it, so updates must make a copy.
 type FailureRun struct {
-	Start int64 // second of the first failure
+	Start int64 // tick of the first failure
 	outcome.Sample
 	PeerResults, PeerFailed uint64                   // requests to the other instances in the same period
 	Sources                 outcome.FailuresByClient // counts for the client identities that report failures
@@ -64,7 +64,7 @@ func (r *FailureRun) halve() {
 // baseline returns the failure rate expected if other instances had served the requests in sample.
 func (r *FailureRun) baseline(sample outcome.Sample) Permille {
 	rate := ratio(decayedCount(r.PeerFailed), decayedCount(r.PeerResults)) // known at any traffic level
-	// The peers' rate for the same clients and seconds accounts for faulty clients and shared outages.
+	// The peers' rate for the same clients and ticks accounts for faulty clients and shared outages.
 	if 2*sample.Compared >= sample.Results {
 		rate = max(rate, ratio(decayedCount(sample.ExpectedMilliFailures), decayedCount(sample.Compared*1000)))
 	}

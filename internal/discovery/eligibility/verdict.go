@@ -85,7 +85,7 @@ var rules = [...]struct {
 	ProbeConnectionRefused:  {"probe-connection-refused", "the instance's port refused connections from probers", true},
 	ClientConnectionRefused: {"client-connection-refused", "the instance's port refused connections from several clients", true},
 	SelfReportedDraining:    {"self-reported-draining", "the instance reports that it is draining", true},
-	SelfReportedUnready:     {"self-reported-unready", "the instance reports that it is not ready", true},
+	SelfReportedUnready:     {"self-reported-unready", "the instance fails its readiness check or reports that it is not ready", true},
 	DependencyDown:          {"dependency-down", "the instance reports that a required dependency is down", true},
 	FailingRequests:         {"failing-requests", "requests fail more often than on the other instances", true},
 	FailingProbes:           {"failing-probes", "health probes are failing", true},

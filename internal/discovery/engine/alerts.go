@@ -52,7 +52,7 @@ func (s *alertSet) updateHealthAlerts(service string, noneHealthy bool, guards [
 	unknown, total := eval.StaleCounts(service)
 	if noneHealthy {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
-			"No healthy instances. Run `fairlead explain {service}`.", service))
+			"No healthy instances. Run `fairlead instances {service}`.", service))
 	} else {
 		s.resolve(service, ReasonNoHealthyInstances)
 	}
@@ -75,10 +75,12 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
 	for _, g := range guards {
-		zone := cmp.Or(g.Zone, "zones with too few instances to count separately")
-		text := fmt.Sprintf("%d/%d of %s in %s", g.InRotation, g.Counted, g.Group, zone)
+		text := fmt.Sprintf("%d of %d instances of %s", g.InRotation, g.Counted, g.Group)
+		if g.Zone != "" {
+			text += " in zone " + g.Zone
+		}
 		if g.Decision != assemble.Undecided {
-			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.DecidedBy, "an operator"))
+			text += fmt.Sprintf(" (removal %s by %s)", g.Decision, cmp.Or(g.DecidedBy, "an operator"))
 		}
 		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
 			effect = "Unhealthy instances still receive traffic, in case the health check is wrong."
@@ -91,8 +93,8 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead health guard decline {service}` to keep them."
 	}
-	a := alert.New(ReasonGuardTripped, "Too few healthy instances ({groups}). "+effect,
-		strings.Join(groups, "; "), service)
+	a := alert.New(ReasonGuardTripped, "Only {groups} are healthy. "+effect,
+		strings.Join(groups, " and "), service)
 	a.Details["mode"] = string(guards[0].Mode)
 	return a
 }

@@ -216,10 +216,12 @@ func (ls *leaderState) run(ctx context.Context) {
 // requestFlush asks for urgent view changes to be published without waiting for the next tick.
 func (ls *leaderState) requestFlush() { notify.Signal(ls.urgent) }
 
-func (e *Engine) setLeaderState(t *leaderState) {
+// setLeaderState sets the state used while this replica leads, and wakes goroutines that wait for a
+// change. ls is nil when leadership ends.
+func (e *Engine) setLeaderState(ls *leaderState) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.state = t
+	e.state = ls
 	e.changed.Notify()
 }
 

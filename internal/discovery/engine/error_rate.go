@@ -52,7 +52,7 @@ func (ls *leaderState) checkErrorRates(tick evidence.Tick) {
 	}
 }
 
-// advance ends one second of counting and reports whether the high error rate alert is active. It
+// advance ends one tick of counting and reports whether the high error rate alert is active. It
 // stays active until fewer than a quarter of requests fail or traffic almost stops.
 func (r *errorRate) advance() bool {
 	mostFailed := r.results >= errorRateMinRequests && 2*r.failed >= r.results

@@ -23,9 +23,9 @@ type ClientReceiver struct {
 	identity authz.Caller   // checked against each service's allowed callers
 	labels   outcome.Caller // the client's zone and revision
 
-	term  *leaderState             // the leadership term in which cache was filled
-	cache []cachedInstance         // indexed by position in the previous report
-	rows  []outcome.InstanceCounts // reused buffer
+	term        *leaderState             // the leadership term in which lookupCache was filled
+	lookupCache []cachedInstance         // entry i is the registry lookup for the last report's i-th instance
+	rows        []outcome.InstanceCounts // reused buffer
 }
 
 // cachedInstance is the result of a registry lookup. A stream reports the same instances every
@@ -37,20 +37,20 @@ type cachedInstance struct {
 
 // lookup returns an instance's numeric ID and service, cached by its position in the client's report.
 func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
-	if position < len(r.cache) && r.cache[position].id == id {
-		return r.cache[position]
+	if position < len(r.lookupCache) && r.lookupCache[position].id == id {
+		return r.lookupCache[position]
 	}
 	x := cachedInstance{id: id}
 	if x.numericID, x.service = r.term.reg.NumericID(id); x.numericID == 0 {
 		return x // not cached: it may be registered by the next report
 	}
-	if position > 0 && position <= len(r.cache) && r.cache[position-1].service == x.service {
-		x.service = r.cache[position-1].service // a shared string compares faster
+	if position > 0 && position <= len(r.lookupCache) && r.lookupCache[position-1].service == x.service {
+		x.service = r.lookupCache[position-1].service // a shared string compares faster
 	}
-	if position < len(r.cache) {
-		r.cache[position] = x
-	} else if position == len(r.cache) && position < outcome.MaxBatchInstances {
-		r.cache = append(r.cache, x)
+	if position < len(r.lookupCache) {
+		r.lookupCache[position] = x
+	} else if position == len(r.lookupCache) && position < outcome.MaxBatchInstances {
+		r.lookupCache = append(r.lookupCache, x)
 	}
 	return x
 }
@@ -85,7 +85,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 		return false
 	}
 	if r.term != t {
-		r.term, r.cache = t, nil
+		r.term, r.lookupCache = t, nil
 	}
 	r.rows = r.rows[:0]
 	forbidden, denied, last := 0, false, ""

@@ -257,26 +257,26 @@ func (ls *leaderState) restoreInstances(stored storedState, sources []source.Sou
 	return instances, states, min(oldestTick, lastTick), lastTick
 }
 
-// loadEvidence returns the archived evidence that is newer than startTick. It also returns the tick
-// from which this leader continues counting, which is at least minTick.
-func (ls *leaderState) loadEvidence(ctx context.Context, startTick, minTick int64) (evidence.LoadResult, int64) {
+// loadEvidence returns the evidence archived after oldestStateTick, to bring stored health states up
+// to date. lastVerdictTick is when a stored verdict last changed. This leader numbers its ticks from
+// lastUsedTick+1, which is later than both that change and the archive.
+func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVerdictTick int64) (archived evidence.LoadResult, lastUsedTick int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)
 	defer cancelLast()
 	newest, err := ls.archiver.Evidence.LastTick(lastCtx)
-	lastTick := max(minTick, newest)
-	if lastTick == 0 || err != nil { // tick numbers never exceed Unix time
-		lastTick = max(lastTick, ls.engine.cfg.Now().Unix())
+	lastUsedTick = max(lastVerdictTick, newest)
+	if lastUsedTick == 0 || err != nil { // tick numbers never exceed Unix time
+		lastUsedTick = max(lastUsedTick, ls.engine.cfg.Now().Unix())
 	}
-	var retained evidence.LoadResult
 	if err == nil {
-		retained, err = ls.archiver.Evidence.Load(loadCtx, max(startTick, lastTick-maxRebuildTicks))
+		archived, err = ls.archiver.Evidence.Load(loadCtx, max(oldestStateTick, lastUsedTick-maxRebuildTicks))
 	}
 	if err != nil {
 		ls.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
 	}
-	return retained, lastTick
+	return archived, lastUsedTick
 }
 
 // idBlockSize is how many numeric instance IDs a leader reserves with one store write.

@@ -20,7 +20,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.inventory.Refresh(true)
 	ls.mu.Lock()
 	ls.syncRoutes()
-	// 2. Update the instances and collect this second's evidence.
+	// 2. Update the instances and collect this tick's evidence.
 	ls.inventory.Tick()
 	ls.routeExternalServices()
 	ls.probes.CheckProbers()
@@ -62,7 +62,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	}
 }
 
-// evaluateTick applies one second of health evidence and returns a record of each verdict change.
+// evaluateTick applies one tick of health evidence and returns a record of each verdict change.
 func (ls *leaderState) evaluateTick(tick evidence.Tick) (out []history.Record) {
 	at := ls.engine.cfg.Now().UTC()
 	for _, x := range ls.eval.Advance(tick) {

@@ -9,46 +9,49 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
+// Requests can fail because of the caller, as when its zone has a network fault. To avoid ejecting
+// healthy instances, the Collector groups callers by zone and by revision. A group that fails on most
+// instances while others succeed is blamed: its failures do not count against the instances.
 const (
-	// attributionWindow is how many seconds of outcomes are kept for each client zone or revision.
+	// attributionWindow is how many ticks of outcomes are kept for each group of callers.
 	attributionWindow = 8
-	// minAttributionResults is the number of recent outcomes needed to blame failures on clients.
+	// minAttributionResults is the number of recent outcomes needed to blame a group.
 	minAttributionResults = 10
-	// attributionLinger is how many seconds clients stay blamed after they last failed on most
-	// instances.
-	attributionLinger = 5
+	// blameTicks is how long a group stays blamed after it last failed on most instances.
+	blameTicks = 5
 )
 
-// callerGroup tracks the recent outcomes of a service's callers that share a zone or a revision.
+// callerGroup tracks the recent outcomes of a service's callers that share a zone or a revision. If
+// it fails where other callers succeed, it is blamed: its failures do not count against instances.
 type callerGroup struct {
-	caller      outcome.Label
-	counts      [attributionWindow]groupCounts // ring buffer indexed by tick
-	blamedSince int64                          // first tick in which these callers were blamed for their failures, or 0
-	blamedUntil int64                          // tick after which the blame expires
+	caller      outcome.Label                        // name of the zone or revision
+	counts      [attributionWindow]callerGroupCounts // ring buffer indexed by tick
+	blamedSince int64                                // first tick of the latest period of blame, or 0
+	blamedUntil int64                                // tick after which the blame expires
 }
 
-// groupCounts holds one tick's outcomes from the callers in one zone or revision. A caller counts as
-// affected if at least half of its requests to the service failed.
-type groupCounts struct {
-	tick int64
-	outcome.Tally
-	calledInstances  int               // instances that received requests from affected callers
-	failingInstances int               // instances that failed at least half of the affected callers' requests
-	okForOthers      int               // failing instances that served other callers well
-	failingSet       outcome.ClientSet // hashed IDs of the failing instances; ClientSet serves as a generic set
+// callerGroupCounts summarizes one tick of requests to a service from one client zone or revision. A
+// failing client is one for which at least half of the requests to the service failed.
+type callerGroupCounts struct {
+	tick             int64
+	outcome.Tally                      // request totals of all the group's clients
+	calledInstances  int               // instances that the group's failing clients called
+	failingInstances int               // calledInstances that failed at least half of those calls
+	okForOthers      int               // failingInstances that failed at most 25% of other clients' calls
+	failingSet       outcome.ClientSet // hashed IDs of failingInstances (not clients), to count distinct ones
 }
 
-func (c *groupCounts) add(o *groupCounts) {
+func (c *callerGroupCounts) add(o *callerGroupCounts) {
 	c.Tally.Add(&o.Tally)
 	c.calledInstances, c.failingInstances, c.okForOthers = c.calledInstances+o.calledInstances, c.failingInstances+o.failingInstances, c.okForOthers+o.okForOthers
 	c.failingSet |= o.failingSet
 }
 
-// countsAt returns these callers' counters for a tick, resetting them on first use.
-func (g *callerGroup) countsAt(tick int64) *groupCounts {
+// countsAt returns the group's counters for a tick, resetting them on first use.
+func (g *callerGroup) countsAt(tick int64) *callerGroupCounts {
 	t := &g.counts[tick%attributionWindow]
 	if t.tick != tick {
-		*t = groupCounts{tick: tick}
+		*t = callerGroupCounts{tick: tick}
 	}
 	return t
 }
@@ -75,7 +78,7 @@ func (g *callerGroup) observe(instanceID uint32, groupOutcomes *outcome.CallerOu
 //   - they fail on at least two instances, and on three quarters of those they call;
 //   - other callers succeed on at least half of those instances.
 func (g *callerGroup) failsEverywhere(nowTick int64) bool {
-	sum := groupCounts{}
+	sum := callerGroupCounts{}
 	for at := nowTick; at > nowTick-attributionWindow && sum.Results < minAttributionResults; at-- {
 		if t := &g.counts[(at%attributionWindow+attributionWindow)%attributionWindow]; t.tick == at {
 			sum.add(t)
@@ -85,12 +88,12 @@ func (g *callerGroup) failsEverywhere(nowTick int64) bool {
 		sum.failingSet.Count() >= 2 && 2*sum.Tally.Failing.Count() > sum.Reporters.Count()
 }
 
-// atFault reports whether these callers, not the instances, are currently blamed for their failures.
+// atFault reports whether the group is currently considered the cause of its own failed requests.
 func (g *callerGroup) atFault(nowTick int64) bool {
 	return g.blamedSince != 0 && nowTick <= g.blamedUntil
 }
 
-// stale reports whether the callers have no recent results and are no longer blamed for failures.
+// stale reports whether the group can be deleted: it has no recent outcomes and is not at fault.
 func (g *callerGroup) stale(nowTick int64) bool {
 	for i := range g.counts {
 		if t := g.counts[i].tick; t != 0 && t > nowTick-attributionWindow {
@@ -136,8 +139,8 @@ func (c *Collector) recordFailuresByCaller(o *instanceBuffer) {
 	}
 }
 
-// attributeFailures decides, at the end of a tick, which client zones or revisions are themselves to
-// blame for their failed requests to s. Those failures do not count against the instances.
+// attributeFailures marks the client zones and revisions that fail on most instances of s while other
+// clients succeed. Their failures then do not count against the instances. It runs once per tick.
 func (c *Collector) attributeFailures(s *service) {
 	for dim := range outcome.NumDimensions {
 		for _, g := range s.groups[dim] {
@@ -147,14 +150,14 @@ func (c *Collector) attributeFailures(s *service) {
 			if !g.atFault(c.tick) {
 				g.blamedSince = c.tick
 			}
-			g.blamedUntil = c.tick + attributionLinger
+			g.blamedUntil = c.tick + blameTicks
 		}
 		s.groups[dim] = slices.DeleteFunc(s.groups[dim], func(g *callerGroup) bool { return g.stale(c.tick) })
 	}
 }
 
-// mergeBreakdown adds the outcomes kept per client zone or revision to the instance's total. It
-// leaves out the outcomes of faulty clients, and returns their counts.
+// mergeBreakdown moves the outcomes kept per client zone or revision into the instance's total. It
+// leaves out zones or revisions that cause their own failures, and returns the omitted counts.
 func (b *instanceBuffer) mergeBreakdown(nowTick int64) (excluded outcome.Counts) {
 	if len(b.breakdown[outcome.ByZone]) == 0 {
 		return excluded
@@ -184,8 +187,8 @@ func (b *instanceBuffer) mergeBreakdown(nowTick int64) (excluded outcome.Counts)
 	return excluded
 }
 
-// blamedOnCallers reports whether the outcomes include failures that are blamed on the callers' zone
-// or revision instead of the instance.
+// blamedOnCallers reports whether outcomes has failures that must not count against the instance,
+// because they come from a client zone or revision that fails on most instances.
 func (b *instanceBuffer) blamedOnCallers(dim outcome.Dimension, outcomes *outcome.CallerOutcomes, nowTick int64) bool {
 	return outcomes.Failed > 0 && slices.ContainsFunc(b.service.groups[dim], func(g *callerGroup) bool { return g.caller == outcomes.Caller && g.atFault(nowTick) })
 }
@@ -229,9 +232,8 @@ func (b *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.Caller
 	return nil
 }
 
-// mayBeCallerFault reports whether the instance's refused connections may be caused by a problem in
-// one client zone or revision. refusals counts, for each of those, the instances that refused only
-// it.
+// mayBeCallerFault reports whether a problem in one client zone or revision may explain the
+// instance's refused connections. refusals is the result of [Collector.countExclusiveRefusals].
 func (b *instanceBuffer) mayBeCallerFault(refusals map[groupKey]int, nowTick int64) bool {
 	if slices.ContainsFunc(b.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false
@@ -255,8 +257,8 @@ type FaultyCaller struct {
 	Since      int64 // first tick in which its failures were ignored
 }
 
-// FaultyCallers returns the client zones and revisions that are currently blamed for their own failed
-// requests, sorted by service and caller.
+// FaultyCallers returns the client zones and revisions whose failures are currently ignored, because
+// other clients succeed on the same instances. The result is sorted by service and caller.
 func (c *Collector) FaultyCallers() (out []FaultyCaller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -110,7 +110,7 @@ func Decode(r io.Reader) (*Segment, error) {
 	return s, nil
 }
 
-// appendTick appends the binary encoding of one second of health evidence to b.
+// appendTick appends the binary encoding of one tick of health evidence to b.
 func appendTick(b []byte, t Tick) []byte {
 	b = append(binary.AppendVarint(b, t.Number), boolByte(t.NewLeader))
 	b = binary.AppendUvarint(b, uint64(len(t.Instances)))

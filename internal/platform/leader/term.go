@@ -116,6 +116,8 @@ func (t *Term) resolveEpochConflict(c *store.ConflictError) error {
 	return nil
 }
 
+// setEpochLocked updates the in-memory epoch from r, which the store holds at recordVersion. The
+// caller must hold t.mu.
 func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
 	t.epochVersion = recordVersion
 	t.epoch = view.Epoch{Incarnation: t.cfg.Store.Incarnation(), Number: r.Number, Nonce: r.Nonce}

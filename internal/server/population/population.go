@@ -23,10 +23,11 @@ const (
 
 var subscriberCountKey = store.Key{Kind: service.KindSubscriberCount, Name: "subscribers"}
 
-// SubscriberCounts is the stored number of clients subscribed to endpoint updates, in total and per service.
+// SubscriberCounts is the number of clients subscribed to views. The leader stores it so that the
+// next leader knows how many clients will reconnect.
 type SubscriberCounts struct {
-	Subscribers int `json:"subscribers"`
-	// ByService holds the number of subscribers that the next leader expects to reconnect.
+	Subscribers int `json:"subscribers"` // estimated total in the region
+	// ByService maps a service name to its number of subscribers, connected or expected to reconnect.
 	ByService map[string]int `json:"services,omitempty"`
 }
 

@@ -44,7 +44,7 @@ func (b *Broker) runLink(ctx context.Context, l *gatewayLink) {
 			return
 		}
 		if now := time.Now(); l.outage.RecordFailure(now) {
-			b.log.Warn("gateway is unreachable; other gateways cannot use its share of each instance's concurrency limit", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
+			b.log.Warn("gateway is unreachable; reconnecting (any request capacity still reserved for it on this host is unavailable to other gateways)", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		retry.Sleep(ctx, retry.FullJitter(b.cfg.MaxRedialDelay))
 	}

@@ -43,7 +43,7 @@ func (b *Broker) reclaimAfterExit(gateway string, p *process.Handle) {
 	if !p.Wait(b.ctx) {
 		return // the watch was replaced, or the host is stopping
 	}
-	b.log.Warn("gateway process exited; freeing its share of each instance's concurrency limit for other gateways", "gateway", gateway)
+	b.log.Warn("gateway process exited; freeing the request capacity reserved for it on this host", "gateway", gateway)
 	backoff := retry.Backoff{Initial: initialReclaimDelay, Max: maxReclaimDelay}
 	for b.tryReclaim(gateway, p) {
 		if !backoff.Sleep(b.ctx) {

@@ -213,7 +213,7 @@ func (p planner) planRepairSlots() Work {
 			continue
 		}
 		if lost := r.Value.MissingSlots(p.cluster); len(lost) > 0 {
-			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s does not report instance %s", lost[0].Host, lost[0].ID)}
+			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host)}
 		}
 	}
 	return Work{}

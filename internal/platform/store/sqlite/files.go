@@ -77,7 +77,7 @@ func (f *openFiles) trackWAL() error {
 	for _, path := range []string{f.path + "-wal", f.path + "-shm"} {
 		st, err := os.Stat(path)
 		if err != nil {
-			return errors.Join(goneIfMissing(path, err), err)
+			return errors.Join(missingFileError(path, err), err)
 		}
 		wal[path] = st
 	}
@@ -100,7 +100,7 @@ func (f *openFiles) check() error {
 func checkFileNotReplaced(path string, want fs.FileInfo) error {
 	got, err := os.Stat(path)
 	if err != nil {
-		return goneIfMissing(path, err)
+		return missingFileError(path, err)
 	}
 	if !os.SameFile(got, want) {
 		return fmt.Errorf("%w: %s is not the file that this process opened", store.ErrGone, path)
@@ -108,15 +108,15 @@ func checkFileNotReplaced(path string, want fs.FileInfo) error {
 	return nil
 }
 
-// goneIfMissing returns store.ErrGone if err means that the file no longer exists. It ignores other
-// errors, such as denied permission, because writes to the file are still durable.
-func goneIfMissing(path string, err error) error {
+// missingFileError returns an error wrapping store.ErrGone if statErr, from os.Stat, means that path
+// no longer exists. Otherwise it returns nil.
+func missingFileError(path string, statErr error) error {
 	for _, missing := range []error{fs.ErrNotExist, syscall.ENOTDIR, syscall.ELOOP, syscall.ESTALE} {
-		if errors.Is(err, missing) {
+		if errors.Is(statErr, missing) {
 			return fmt.Errorf("%w: %s is missing", store.ErrGone, path)
 		}
 	}
-	return nil
+	return nil // after other errors, such as denied permission, writes are still durable
 }
 
 // close releases the file locks. Close the SQLite connections first, because closing any descriptor
