@@ -5,7 +5,6 @@ package explain
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -81,11 +80,6 @@ func newExplainer(input Input) *explainer {
 	w.StrayDuration = func(string) time.Duration { return 0 }
 	w.ExitsToRecord = func(string, int) int { return 0 }
 	e := &explainer{Input: input, stored: input.Snapshot, cluster: &w}
-	e.ServiceAlerts = slices.Clone(e.ServiceAlerts)
-	for i, a := range e.ServiceAlerts { // the reader is already running explain
-		e.ServiceAlerts[i].Message = strings.ReplaceAll(a.Message,
-			"`fairlead explain "+e.stored.Service+"`", fmt.Sprintf("`fairlead instances %s` and `fairlead logs %[1]s`", e.stored.Service))
-	}
 	for _, r := range e.stored.Sagas {
 		if r.Value.Open() {
 			e.openSagas = append(e.openSagas, r.Value)
