@@ -5,6 +5,7 @@ package e2e
 import (
 	"encoding/json"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -158,7 +159,7 @@ func (p *cluster) breakOnePerZone(service string, sig syscall.Signal, rule, want
 			return s.Verdict == "ineligible" && s.Rule == rule
 		})
 
-		if out := p.must("explain", service+"/"+id).stdout; !strings.Contains(out, ": "+wantResult) {
+		if out := p.must("explain", service+"/"+id).stdout; !regexp.MustCompile(`last probe from \S+ ` + wantResult + ` \d+ s ago`).MatchString(out) {
 			p.t.Errorf("explain lacks the probe result:\n%s", out)
 		}
 	}

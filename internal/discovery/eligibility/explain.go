@@ -47,6 +47,7 @@ func (s *State) summarizeEvidence(a *assessment, nowTick int64) EvidenceSummary 
 
 // Explain returns the explanation of the current verdict at nowTick.
 func (s *State) Explain(c *Params, nowTick int64) Explanation {
+	nowTick = max(nowTick, s.EvaluatedAt) // an early ejection is dated at the tick in progress
 	a := s.assess(c, nowTick)
 	reason, blocker := s.describeRule(c, &a, nowTick), s.EjectionBlocker(c, nowTick)
 	switch {

@@ -107,3 +107,17 @@ func TestApplyEarly_EqualsWholeTicks(t *testing.T) {
 		t.Error("no hard failure was generated")
 	}
 }
+
+func TestApplyEarly_ExplanationIsNotOlderThanItsEvidence(t *testing.T) {
+	p := newPipeline(4, "a")
+	p.run(10, good)
+	p.refuseProbes(1)
+	ejected := p.applyEarly()
+	if len(ejected) != 1 {
+		t.Fatalf("%d ejections, want 1", len(ejected))
+	}
+	x := ejected[0]
+	if diff := cmp.Diff(x.Explain(), x.State.Explain(x.params, p.Now())); diff != "" {
+		t.Errorf("explanation before the tick ends (-want +got):\n%s", diff)
+	}
+}
