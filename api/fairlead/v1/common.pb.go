@@ -472,147 +472,6 @@ func (x *Limits) GetIdempotent() bool {
 	return false
 }
 
-// Template specifies how to run the instances of a revision.
-type Template struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Command        []string               `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
-	Artifact       string                 `protobuf:"bytes,2,opt,name=artifact,proto3" json:"artifact,omitempty"` // The digest of the uploaded program, if any.
-	Env            map[string]string      `protobuf:"bytes,3,rep,name=env,proto3" json:"env,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Dir            string                 `protobuf:"bytes,4,opt,name=dir,proto3" json:"dir,omitempty"`
-	ReadyPath      string                 `protobuf:"bytes,5,opt,name=ready_path,json=readyPath,proto3" json:"ready_path,omitempty"`
-	User           string                 `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
-	Concurrency    int32                  `protobuf:"varint,7,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
-	RequestTimeout *durationpb.Duration   `protobuf:"bytes,8,opt,name=request_timeout,json=requestTimeout,proto3" json:"request_timeout,omitempty"`
-	Drain          *durationpb.Duration   `protobuf:"bytes,9,opt,name=drain,proto3" json:"drain,omitempty"`
-	ReadyTimeout   *durationpb.Duration   `protobuf:"bytes,10,opt,name=ready_timeout,json=readyTimeout,proto3" json:"ready_timeout,omitempty"`
-	Group          string                 `protobuf:"bytes,11,opt,name=group,proto3" json:"group,omitempty"`            // A request group to share with other revisions, if any.
-	Handover       string                 `protobuf:"bytes,12,opt,name=handover,proto3" json:"handover,omitempty"`      // Either exclusive, or empty if revisions may run at the same time.
-	Idempotent     bool                   `protobuf:"varint,13,opt,name=idempotent,proto3" json:"idempotent,omitempty"` // All requests are safe to retry.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *Template) Reset() {
-	*x = Template{}
-	mi := &file_fairlead_v1_common_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Template) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Template) ProtoMessage() {}
-
-func (x *Template) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_common_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Template.ProtoReflect.Descriptor instead.
-func (*Template) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Template) GetCommand() []string {
-	if x != nil {
-		return x.Command
-	}
-	return nil
-}
-
-func (x *Template) GetArtifact() string {
-	if x != nil {
-		return x.Artifact
-	}
-	return ""
-}
-
-func (x *Template) GetEnv() map[string]string {
-	if x != nil {
-		return x.Env
-	}
-	return nil
-}
-
-func (x *Template) GetDir() string {
-	if x != nil {
-		return x.Dir
-	}
-	return ""
-}
-
-func (x *Template) GetReadyPath() string {
-	if x != nil {
-		return x.ReadyPath
-	}
-	return ""
-}
-
-func (x *Template) GetUser() string {
-	if x != nil {
-		return x.User
-	}
-	return ""
-}
-
-func (x *Template) GetConcurrency() int32 {
-	if x != nil {
-		return x.Concurrency
-	}
-	return 0
-}
-
-func (x *Template) GetRequestTimeout() *durationpb.Duration {
-	if x != nil {
-		return x.RequestTimeout
-	}
-	return nil
-}
-
-func (x *Template) GetDrain() *durationpb.Duration {
-	if x != nil {
-		return x.Drain
-	}
-	return nil
-}
-
-func (x *Template) GetReadyTimeout() *durationpb.Duration {
-	if x != nil {
-		return x.ReadyTimeout
-	}
-	return nil
-}
-
-func (x *Template) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *Template) GetHandover() string {
-	if x != nil {
-		return x.Handover
-	}
-	return ""
-}
-
-func (x *Template) GetIdempotent() bool {
-	if x != nil {
-		return x.Idempotent
-	}
-	return false
-}
-
 var File_fairlead_v1_common_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_common_proto_rawDesc = "" +
@@ -655,28 +514,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x05drain\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x1e\n" +
 	"\n" +
 	"idempotent\x18\x04 \x01(\bR\n" +
-	"idempotent\"\x98\x04\n" +
-	"\bTemplate\x12\x18\n" +
-	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
-	"\bartifact\x18\x02 \x01(\tR\bartifact\x120\n" +
-	"\x03env\x18\x03 \x03(\v2\x1e.fairlead.v1.Template.EnvEntryR\x03env\x12\x10\n" +
-	"\x03dir\x18\x04 \x01(\tR\x03dir\x12\x1d\n" +
-	"\n" +
-	"ready_path\x18\x05 \x01(\tR\treadyPath\x12\x12\n" +
-	"\x04user\x18\x06 \x01(\tR\x04user\x12 \n" +
-	"\vconcurrency\x18\a \x01(\x05R\vconcurrency\x12B\n" +
-	"\x0frequest_timeout\x18\b \x01(\v2\x19.google.protobuf.DurationR\x0erequestTimeout\x12/\n" +
-	"\x05drain\x18\t \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12>\n" +
-	"\rready_timeout\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\freadyTimeout\x12\x14\n" +
-	"\x05group\x18\v \x01(\tR\x05group\x12\x1a\n" +
-	"\bhandover\x18\f \x01(\tR\bhandover\x12\x1e\n" +
-	"\n" +
-	"idempotent\x18\r \x01(\bR\n" +
-	"idempotent\x1a6\n" +
-	"\bEnvEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"idempotentBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_common_proto_rawDescOnce sync.Once
@@ -690,7 +528,7 @@ func file_fairlead_v1_common_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_common_proto_rawDescData
 }
 
-var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fairlead_v1_common_proto_goTypes = []any{
 	(*Epoch)(nil),               // 0: fairlead.v1.Epoch
 	(*Version)(nil),             // 1: fairlead.v1.Version
@@ -698,25 +536,19 @@ var file_fairlead_v1_common_proto_goTypes = []any{
 	(*SlotRange)(nil),           // 3: fairlead.v1.SlotRange
 	(*Split)(nil),               // 4: fairlead.v1.Split
 	(*Limits)(nil),              // 5: fairlead.v1.Limits
-	(*Template)(nil),            // 6: fairlead.v1.Template
-	nil,                         // 7: fairlead.v1.Template.EnvEntry
-	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
+	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
 }
 var file_fairlead_v1_common_proto_depIdxs = []int32{
 	4, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
 	5, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
 	3, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
-	8, // 3: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
-	8, // 4: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
-	7, // 5: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	8, // 6: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	8, // 7: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	8, // 8: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	6, // 3: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
+	6, // 4: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_common_proto_init() }
@@ -730,7 +562,7 @@ func file_fairlead_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_common_proto_rawDesc), len(file_fairlead_v1_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

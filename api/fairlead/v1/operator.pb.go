@@ -250,8 +250,12 @@ type DeployRequest struct {
 	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
 	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
 	// If set, traffic replaces the desired traffic split, including tags.
-	SetTraffic    bool             `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
-	Traffic       []*TrafficTarget `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	SetTraffic  bool              `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
+	Traffic     []*TrafficTarget  `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Labels      map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,13,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Hides the service from the gateways' public listeners.
+	ClusterLocal  bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,6 +358,27 @@ func (x *DeployRequest) GetTraffic() []*TrafficTarget {
 		return x.Traffic
 	}
 	return nil
+}
+
+func (x *DeployRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *DeployRequest) GetClusterLocal() bool {
+	if x != nil {
+		return x.ClusterLocal
+	}
+	return false
 }
 
 type DeployResponse struct {
@@ -1170,7 +1195,11 @@ type Service struct {
 	UpdatedBy         string                 `protobuf:"bytes,9,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
 	UpdatedAt         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
 	// Whether rollouts pause before their next step.
-	Paused        bool `protobuf:"varint,11,opt,name=paused,proto3" json:"paused,omitempty"`
+	Paused      bool              `protobuf:"varint,11,opt,name=paused,proto3" json:"paused,omitempty"`
+	Labels      map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,13,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Hides the service from the gateways' public listeners.
+	ClusterLocal  bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1278,6 +1307,27 @@ func (x *Service) GetUpdatedAt() *timestamppb.Timestamp {
 func (x *Service) GetPaused() bool {
 	if x != nil {
 		return x.Paused
+	}
+	return false
+}
+
+func (x *Service) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *Service) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
+}
+
+func (x *Service) GetClusterLocal() bool {
+	if x != nil {
+		return x.ClusterLocal
 	}
 	return false
 }
@@ -5380,7 +5430,7 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
 	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
@@ -5394,7 +5444,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xe8\x02\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\x97\x05\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -5409,7 +5459,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vset_traffic\x18\n" +
 	" \x01(\bR\n" +
 	"setTraffic\x124\n" +
-	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\"z\n" +
+	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12>\n" +
+	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12M\n" +
+	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryR\vannotations\x12#\n" +
+	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
 	"\x0eDeployResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -5479,7 +5538,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\n" +
 	" \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12\x18\n" +
 	"\arollout\x18\v \x01(\tR\arollout\x12\x16\n" +
-	"\x06source\x18\t \x01(\tR\x06source\"\xa4\x03\n" +
+	"\x06source\x18\t \x01(\tR\x06source\"\xc7\x05\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5497,7 +5556,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"updated_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x12\x16\n" +
-	"\x06paused\x18\v \x01(\bR\x06paused\"W\n" +
+	"\x06paused\x18\v \x01(\bR\x06paused\x128\n" +
+	"\x06labels\x18\f \x03(\v2 .fairlead.v1.Service.LabelsEntryR\x06labels\x12G\n" +
+	"\vannotations\x18\r \x03(\v2%.fairlead.v1.Service.AnnotationsEntryR\vannotations\x12#\n" +
+	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"W\n" +
 	"\rTrafficTarget\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
@@ -5876,7 +5944,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -5961,138 +6029,146 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*GetInfoRequest)(nil),          // 80: fairlead.v1.GetInfoRequest
 	(*GetInfoResponse)(nil),         // 81: fairlead.v1.GetInfoResponse
 	nil,                             // 82: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 83: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 84: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 85: google.protobuf.Timestamp
-	(*Template)(nil),                // 86: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 87: google.protobuf.Duration
+	nil,                             // 83: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 84: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 85: fairlead.v1.Service.LabelsEntry
+	nil,                             // 86: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 87: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 88: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 89: google.protobuf.Timestamp
+	(*Template)(nil),                // 90: fairlead.v1.Template
+	(*durationpb.Duration)(nil),     // 91: google.protobuf.Duration
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	82, // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	85, // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
-	85, // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	86, // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	89, // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	89, // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	90, // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
 	16, // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	7,  // 5: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,  // 6: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	87, // 7: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	85, // 8: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	85, // 9: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	21, // 10: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
-	15, // 11: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	15, // 12: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	14, // 13: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,  // 14: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	13, // 15: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	86, // 16: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	16, // 17: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	85, // 18: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	21, // 19: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	22, // 20: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	25, // 21: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	26, // 22: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	27, // 23: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	27, // 24: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,  // 25: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	16, // 26: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	85, // 27: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20, // 28: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,  // 29: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	19, // 30: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	2,  // 31: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	13, // 32: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	87, // 33: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24, // 34: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23, // 35: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	85, // 36: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	87, // 37: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	85, // 38: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	85, // 39: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25, // 40: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	16, // 41: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	83, // 42: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,  // 43: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	52, // 44: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13, // 45: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,  // 46: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	55, // 47: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	85, // 48: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	84, // 49: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	58, // 50: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	60, // 51: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	87, // 52: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	85, // 53: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	68, // 54: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	87, // 55: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 56: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	79, // 57: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,  // 58: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	87, // 59: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 60: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,  // 61: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,  // 62: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,  // 63: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,  // 64: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11, // 65: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17, // 66: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28, // 67: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30, // 68: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	32, // 69: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	34, // 70: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	36, // 71: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	38, // 72: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	40, // 73: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	42, // 74: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	44, // 75: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	46, // 76: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	48, // 77: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	50, // 78: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	53, // 79: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	56, // 80: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	59, // 81: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	62, // 82: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	64, // 83: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	66, // 84: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	69, // 85: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	77, // 86: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	71, // 87: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	73, // 88: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	75, // 89: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	80, // 90: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,  // 91: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,  // 92: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10, // 93: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12, // 94: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18, // 95: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29, // 96: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	31, // 97: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	33, // 98: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	35, // 99: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	37, // 100: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	39, // 101: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	41, // 102: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	43, // 103: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	45, // 104: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	47, // 105: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	49, // 106: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	51, // 107: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	54, // 108: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	57, // 109: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61, // 110: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	63, // 111: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	65, // 112: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	67, // 113: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	70, // 114: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	78, // 115: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	72, // 116: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	74, // 117: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	76, // 118: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	81, // 119: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	91, // [91:120] is the sub-list for method output_type
-	62, // [62:91] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	83, // 5: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	84, // 6: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	7,  // 7: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	8,  // 8: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	91, // 9: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	89, // 10: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	89, // 11: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	21, // 12: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
+	15, // 13: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	15, // 14: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	14, // 15: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,  // 16: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	13, // 17: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	90, // 18: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	16, // 19: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	89, // 20: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	85, // 21: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	86, // 22: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	21, // 23: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	22, // 24: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	25, // 25: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	26, // 26: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	27, // 27: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	27, // 28: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,  // 29: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	16, // 30: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	89, // 31: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	20, // 32: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,  // 33: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	19, // 34: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	2,  // 35: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	13, // 36: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	91, // 37: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24, // 38: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23, // 39: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	89, // 40: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	91, // 41: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	89, // 42: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	89, // 43: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25, // 44: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	16, // 45: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	87, // 46: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,  // 47: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	52, // 48: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13, // 49: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,  // 50: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	55, // 51: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	89, // 52: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	88, // 53: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	58, // 54: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	60, // 55: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	91, // 56: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	89, // 57: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	68, // 58: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	91, // 59: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,  // 60: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	79, // 61: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,  // 62: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	91, // 63: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,  // 64: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,  // 65: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,  // 66: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,  // 67: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,  // 68: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11, // 69: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17, // 70: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28, // 71: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30, // 72: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	32, // 73: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	34, // 74: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	36, // 75: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	38, // 76: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	40, // 77: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	42, // 78: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	44, // 79: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	46, // 80: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	48, // 81: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	50, // 82: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	53, // 83: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	56, // 84: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	59, // 85: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	62, // 86: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	64, // 87: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	66, // 88: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	69, // 89: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	77, // 90: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	71, // 91: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	73, // 92: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	75, // 93: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	80, // 94: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,  // 95: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,  // 96: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10, // 97: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12, // 98: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18, // 99: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29, // 100: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	31, // 101: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	33, // 102: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	35, // 103: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	37, // 104: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	39, // 105: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	41, // 106: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	43, // 107: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	45, // 108: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	47, // 109: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	49, // 110: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	51, // 111: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	54, // 112: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	57, // 113: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61, // 114: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	63, // 115: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	65, // 116: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	67, // 117: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	70, // 118: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	78, // 119: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	72, // 120: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	74, // 121: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	76, // 122: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	81, // 123: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	95, // [95:124] is the sub-list for method output_type
+	66, // [66:95] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6101,6 +6177,7 @@ func file_fairlead_v1_operator_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_operator_proto_msgTypes[58].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
@@ -6111,7 +6188,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   84,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -389,5 +389,5 @@ func (s State) HasInstancesOnExcludedHosts(service string) bool {
 
 // ReadyPath returns the path of the revision's readiness check, or "" if it has none.
 func (s State) ReadyPath(service, revision string) string {
-	return s.cache.snapshot(service).Revision(revision).Value.Template.ReadyPath
+	return s.cache.snapshot(service).Revision(revision).Value.Template.Probes.Readiness.Path
 }

@@ -111,16 +111,7 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 func sameRevisionUID(a, b service.Assignment) bool { return a.RevisionUID == b.RevisionUID }
 
 func equalAssignments(a, b service.Assignment) bool {
-	return reflect.DeepEqual(normalizeAssignment(a), normalizeAssignment(b))
-}
-
-// normalizeAssignment replaces empty slices and maps with nil, as serialization does.
-func normalizeAssignment(a service.Assignment) service.Assignment {
-	if len(a.Template.Command) == 0 {
-		a.Template.Command = nil
-	}
-	if len(a.Template.Env) == 0 {
-		a.Template.Env = nil
-	}
-	return a
+	sameTemplate := a.Template.Equal(b.Template)
+	a.Template = b.Template
+	return sameTemplate && reflect.DeepEqual(a, b)
 }

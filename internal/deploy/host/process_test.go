@@ -15,6 +15,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -87,7 +88,7 @@ func TestReadiness_ReportsWrongListenAddress(t *testing.T) {
 func TestReadiness_RequiresReadyPath(t *testing.T) {
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
-	tmpl.ReadyPath = "/unready"
+	tmpl.Probes.Readiness = fleet.HTTPProbe("/unready")
 	r.assign(t, tmpl)
 	if inst := r.awaitDetail(t, "ready path /unready returned 503"); inst.GetState() != "starting" {
 		t.Errorf("state = %s, want starting", inst.GetState())
@@ -347,7 +348,7 @@ func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
 func TestReadiness_FailingPathDoesNotRestart(t *testing.T) {
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = time.Millisecond })
 	tmpl := hosttest.TemplateOf(hosttest.FlapsReadiness)
-	tmpl.ReadyPath = "/ready"
+	tmpl.Probes.Readiness = fleet.HTTPProbe("/ready")
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)
 	r.awaitDetail(t, "ready path /ready returned 503")

@@ -79,7 +79,7 @@ func (inst *instance) checkReadiness(ctx context.Context, diagnose, wasLive bool
 		r.lines = inst.output.LastLines(reportedLogLines)
 	}
 	r.ready = r.Listening() && !r.Suspended
-	if path := inst.rec.Assignment.Template.ReadyPath; r.ready && path != "" {
+	if path := inst.rec.Assignment.Template.Probes.Readiness.Path; r.ready && path != "" {
 		if r.Detail = checkReadyPath(ctx, inst.addr, path); r.Detail != "" {
 			r.ready, r.lines = false, inst.output.LastLines(reportedLogLines)
 		}

@@ -94,7 +94,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"request group", t.GetGroup()},
 		{"handover", t.GetHandover()},
 		{"idempotent", emptyIf("every method", !t.GetIdempotent())},
-		{"ready path", t.GetReadyPath()},
+		{"ready path", t.GetReadinessProbe().GetPath()},
 		{"concurrency", emptyIf(fmt.Sprint(t.GetConcurrency()), t.GetConcurrency() == 0)},
 		{"request timeout", durationText(t.GetRequestTimeout())},
 		{"drain", durationText(t.GetDrain())},

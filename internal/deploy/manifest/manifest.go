@@ -19,6 +19,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -260,7 +261,7 @@ func (s Service) template(artifact string) (service.Template, error) {
 	spec := s.Spec.Template.Spec
 	c := spec.Containers[0]
 	t := service.Template{
-		Command: s.Command(), Dir: c.WorkingDir, ReadyPath: c.ReadinessProbe.HTTPGet.Path, User: s.Fairlead.User,
+		Command: s.Command(), Dir: c.WorkingDir, Probes: service.Probes{Readiness: fleet.HTTPProbe(c.ReadinessProbe.HTTPGet.Path)}, User: s.Fairlead.User,
 		Concurrency: spec.ContainerConcurrency, RequestTimeout: seconds(spec.TimeoutSeconds),
 		Drain: time.Duration(s.Fairlead.Drain), ReadyTimeout: time.Duration(s.Fairlead.ReadyTimeout),
 		Group: s.Fairlead.RequestGroup, Handover: s.Fairlead.Handover, Idempotent: s.Fairlead.Idempotent,

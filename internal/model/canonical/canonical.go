@@ -57,6 +57,9 @@ func (m Message) List(field uint64, list []string) Message {
 
 // Map appends a map<string, string> field.
 func (m Message) Map(field uint64, entries map[string]string) Message {
+	if len(entries) == 0 {
+		return m
+	}
 	for _, k := range slices.Sorted(maps.Keys(entries)) {
 		m = m.Nested(field, Message{}.appendDelimited(1, k).appendDelimited(2, entries[k]))
 	}
@@ -72,6 +75,9 @@ func (m Message) Duration(field uint64, d time.Duration) Message {
 func (m Message) Nested(field uint64, sub Message) Message {
 	return m.appendDelimited(field, string(sub))
 }
+
+// Optional appends a message field, unless the message is empty.
+func (m Message) Optional(field uint64, sub Message) Message { return m.Text(field, string(sub)) }
 
 // Raw appends already encoded fields that this program does not recognize. It must be called last.
 func (m Message) Raw(f view.RawFields) Message { return append(m, f...) }

@@ -165,7 +165,7 @@ func (t Template) checkPathsAndUser() error {
 	if t.Dir != "" && (!path.IsAbs(t.Dir) || strings.ContainsRune(t.Dir, 0)) {
 		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
 	}
-	if p := t.ReadyPath; p != "" && (p[0] != '/' || !isValidURLPath(p)) {
+	if p := t.Probes.Readiness.Path; p != "" && (p[0] != '/' || !isValidURLPath(p)) {
 		return naming.Invalidf("use a path that starts with a slash, e.g. /healthz", "invalid ready path %q", p)
 	}
 	if u := t.User; u != "" && !isValidUserName(u) {

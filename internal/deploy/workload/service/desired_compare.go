@@ -1,27 +1,10 @@
 package service
 
 import (
-	"crypto/hmac"
-	"crypto/sha256"
-	"encoding/hex"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 )
-
-// Digest hashes the template to "sha256:" and 64 hex digits. The hash is keyed, so that it cannot
-// confirm a guess at secret environment values. Fields are encoded as numbered in common.proto.
-func (t Template) Digest(key string) string {
-	mac := hmac.New(sha256.New, []byte(key))
-	mac.Write(canonical.Message{}.List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
-		Text(5, t.ReadyPath).Text(6, t.User).Int(7, int64(t.Concurrency)).
-		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
-		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent))
-	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
-}
 
 // UpToDate reports whether a deploy would change nothing, because the requested state equals the
 // current desired state and is already rolled out. current is nil for a new service.
@@ -34,7 +17,7 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 	}
 	serves := func(name string) bool {
 		r, known := findRevision(revs, name)
-		return known && r.Template.equal(requested.Template)
+		return known && r.Template.Equal(requested.Template)
 	}
 	if requested.PinnedTrafficText() == "" && slices.ContainsFunc(catalog.Traffic, func(p TrafficShare) bool { return p.Percent > 0 && !serves(p.Revision) }) {
 		return false
@@ -47,11 +30,7 @@ func sameIntent(a, b Desired) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Instances == b.Instances &&
 		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force &&
 		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) &&
-		a.Template.equal(b.Template)
-}
-
-func (t Template) equal(o Template) bool {
-	return reflect.DeepEqual(t.clone(), o.clone())
+		a.Template.Equal(b.Template)
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".

@@ -2,7 +2,6 @@ package service
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -194,15 +193,6 @@ func (d Desired) nextGenerationSameRollout(author Author) Desired {
 // RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.
 func (d Desired) RolloutGeneration() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
 
-func (t Template) clone() Template {
-	t.Command = slices.Clone(t.Command)
-	t.Env = maps.Clone(t.Env)
-	if len(t.Env) == 0 {
-		t.Env = nil // empty and nil must compare equal
-	}
-	return t
-}
-
 // PinnedTrafficText describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
 // returns "" if any traffic follows the latest revision.
 func (d Desired) PinnedTrafficText() string {
@@ -240,7 +230,7 @@ func (d Desired) withSettings(s *Settings) Desired {
 // rolloutPending reports whether d asks for a new revision to replace the latest deployed one.
 func (d Desired) rolloutPending(c Catalog, revs []Revision) bool {
 	latest, ok := findRevision(revs, c.Latest)
-	return ok && (latest.Force != d.Force || !latest.Template.equal(d.Template))
+	return ok && (latest.Force != d.Force || !latest.Template.Equal(d.Template))
 }
 
 // servingSettings returns the settings of the serving revision, or nil if there is none.

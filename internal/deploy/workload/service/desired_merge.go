@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -40,7 +41,9 @@ func (f DeployFlags) Merge(base *Desired) (Template, []string, error) {
 		return Template{}, nil, err
 	}
 	setIfNonNil(&t.Dir, f.Dir)
-	setIfNonNil(&t.ReadyPath, f.ReadyPath)
+	if f.ReadyPath != nil {
+		t.Probes.Readiness = fleet.HTTPProbe(*f.ReadyPath)
+	}
 	setIfNonNil(&t.User, f.User)
 	setIfNonNil(&t.Concurrency, f.Concurrency)
 	setIfNonNil(&t.RequestTimeout, f.RequestTimeout)

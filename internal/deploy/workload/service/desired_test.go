@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -91,9 +92,9 @@ func TestTemplate_Validation(t *testing.T) {
 		"env value":         {func(t *Template) { t.Env = map[string]string{"A": "\x00"} }, "NUL byte"},
 		"env huge":          {func(t *Template) { t.Env = map[string]string{"A": strings.Repeat("x", 200<<10)} }, "bytes"},
 		"relative dir":      {func(t *Template) { t.Dir = "site" }, "absolute"},
-		"ready path":        {func(t *Template) { t.ReadyPath = "healthz" }, "ready path"},
-		"ready path escape": {func(t *Template) { t.ReadyPath = "/%zz" }, "ready path"},
-		"ready path spaces": {func(t *Template) { t.ReadyPath = "/a b" }, "ready path"},
+		"ready path":        {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("healthz") }, "ready path"},
+		"ready path escape": {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("/%zz") }, "ready path"},
+		"ready path spaces": {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("/a b") }, "ready path"},
 		"user":              {func(t *Template) { t.User = "a:b" }, "invalid user"},
 		"concurrency":       {func(t *Template) { t.Concurrency = -1 }, "concurrency"},
 		"drain":             {func(t *Template) { t.Drain = -time.Second }, "drain time"},
@@ -121,7 +122,7 @@ func TestTemplate_Validation(t *testing.T) {
 func TestMerge_PreservesUnsetFlags(t *testing.T) {
 	base := &Desired{Service: "hello", Template: Template{
 		Command: []string{"./hello"}, Artifact: "sha256:aa", Env: map[string]string{"A": "1", "B": "2"},
-		Dir: "/srv", ReadyPath: "/ok", Concurrency: 7, Drain: time.Second,
+		Dir: "/srv", Probes: Probes{Readiness: fleet.HTTPProbe("/ok")}, Concurrency: 7, Drain: time.Second,
 	}, HostNames: []string{"a.example"}}
 	port := 9
 	got, hosts, err := DeployFlags{Env: []string{"A=9", "B-", "C=x=y", "D="}, Concurrency: &port}.Merge(base)
@@ -317,7 +318,7 @@ func TestUpToDate_RequiresServingTemplate(t *testing.T) {
 		"more instances":          {edit: func(e *DeployEdit) { e.Instances = 2 }},
 		"another host name":       {edit: func(e *DeployEdit) { e.HostNames = []string{"a.example"} }},
 		"its own host name":       {edit: func(e *DeployEdit) { e.HostNames = []string{"Hello.localhost"} }, want: true},
-		"another template":        {edit: func(e *DeployEdit) { e.Template.ReadyPath = "/" }},
+		"another template":        {edit: func(e *DeployEdit) { e.Template.Probes.Readiness = fleet.HTTPProbe("/") }},
 		"not applied yet":         {catalog: func(c *Catalog) { c.ObservedGeneration = 2 }},
 		"needs an operator":       {catalog: func(c *Catalog) { c.NeedsOperator = "why" }},
 		"traffic on another":      {catalog: func(c *Catalog) { c.Traffic[0].Revision = "hello-00001" }},

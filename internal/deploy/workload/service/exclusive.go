@@ -64,7 +64,7 @@ func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	}
 	for _, t := range d.Traffic {
 		r, pinned := findRevision(revs, t.Revision)
-		rollback := d.pinsAllTrafficTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
+		rollback := d.pinsAllTrafficTo(r.Name) && r.Force == d.Force && r.Template.Equal(d.Template)
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
 			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
 				"traffic is pinned to %s, which must stop before the new revision starts (handover: exclusive); nothing was changed",

@@ -73,32 +73,6 @@ type Target struct {
 	Tag      string `json:"tag,omitempty"`
 }
 
-// Template specifies how a revision's instances run. It excludes the instance count, host names, tags
-// and traffic, so changing those does not create a revision.
-type Template struct {
-	// Command is the program and its arguments as given; $(VAR) is expanded by the host.
-	Command []string `json:"command"`
-	// Artifact is the digest ("sha256:…") of the file that Command[0] named, when it was a local file.
-	Artifact string            `json:"artifact,omitempty"`
-	Env      map[string]string `json:"env,omitempty"`
-	// Dir is the working directory. By default each instance gets its own empty directory.
-	Dir string `json:"dir,omitempty"`
-	// ReadyPath, if set, must return 2xx or 3xx before an instance is live.
-	ReadyPath string `json:"readyPath,omitempty"`
-	// User is the account that instances run as. It defaults to that of the host process.
-	User string `json:"user,omitempty"`
-	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
-	Concurrency    int           `json:"concurrency,omitempty"`
-	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
-	Drain          time.Duration `json:"drain,omitempty"`          // time to finish requests; zero means 30 s
-	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
-	// Group names a request group to share with other revisions. If empty, the revision has its own.
-	Group string `json:"group,omitempty"`
-	// Handover is [HandoverExclusive], or empty if revisions may overlap.
-	Handover   string `json:"handover,omitempty"`
-	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
-}
-
 // DefaultConcurrency is the default limit on concurrent requests per instance.
 const DefaultConcurrency = 100
 

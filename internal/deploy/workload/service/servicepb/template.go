@@ -2,33 +2,84 @@
 package servicepb
 
 import (
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // TemplateProto converts a template to its protobuf form.
 func TemplateProto(t service.Template) *pb.Template {
-	return &pb.Template{
-		Command: t.Command, Artifact: t.Artifact, Env: t.Env, Dir: t.Dir,
-		ReadyPath: t.ReadyPath, User: t.User, Concurrency: wire.ClampInt32(t.Concurrency),
+	c, r, md := t.Container, t.Resources, t.Metadata
+	p := &pb.Template{
+		Command: t.Command, Artifact: t.Artifact, Source: t.Source, Env: t.Env, Dir: t.Dir,
+		User: t.User, Protocol: string(t.Protocol), Concurrency: wire.ClampInt32(t.Concurrency),
 		RequestTimeout: wire.DurationProto(t.RequestTimeout), Drain: wire.DurationProto(t.Drain),
-		ReadyTimeout: wire.DurationProto(t.ReadyTimeout),
-		Group:        t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
+		ReadyTimeout: wire.DurationProto(t.ReadyTimeout), GracePeriod: wire.DurationProto(t.GracePeriod),
+		Group: t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
+		Metadata: omitEmpty(&pb.RevisionMetadata{Name: md.Name, Labels: md.Labels, Annotations: md.Annotations}),
+		Container: omitEmpty(&pb.Container{
+			Image: c.Image, Digest: c.Digest, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
+			EmptyDirs: c.EmptyDirs, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
+			DropCapabilities: c.DropCapabilities,
+		}),
+		Resources: omitEmpty(&pb.Resources{
+			MemoryBytes: r.MemoryBytes, MemoryRequestBytes: r.MemoryRequestBytes,
+			MilliCpu: r.MilliCPU, MaxProcesses: r.MaxProcesses,
+		}),
+		StartupProbe:   wire.ProbeProto(t.Probes.Startup),
+		ReadinessProbe: wire.ProbeProto(t.Probes.Readiness),
+		LivenessProbe:  wire.ProbeProto(t.Probes.Liveness),
 	}
+	for _, s := range t.Secrets {
+		p.Secrets = append(p.Secrets, &pb.SecretRef{
+			Name: s.Name, Key: s.Key, AllKeys: s.AllKeys, Env: s.Env, Path: s.Path, Optional: s.Optional,
+			Version: wire.ClampInt32(s.Version), ResolvedVersion: wire.ClampInt32(s.ResolvedVersion),
+		})
+	}
+	return p
+}
+
+// omitEmpty returns m, or nil if none of its fields is set.
+func omitEmpty[M proto.Message](m M) (result M) {
+	if proto.Size(m) > 0 {
+		result = m
+	}
+	return result
 }
 
 // TemplateFromProto converts a template from its protobuf form. A nil message yields the zero value.
 func TemplateFromProto(p *pb.Template) service.Template {
+	c, r, md := p.GetContainer(), p.GetResources(), p.GetMetadata()
 	t := service.Template{
-		Command: wire.NilIfEmpty(p.GetCommand()), Artifact: p.GetArtifact(), Dir: p.GetDir(),
-		ReadyPath: p.GetReadyPath(), User: p.GetUser(), Concurrency: int(p.GetConcurrency()),
+		Command: p.GetCommand(), Artifact: p.GetArtifact(), Source: p.GetSource(), Env: p.GetEnv(), Dir: p.GetDir(),
+		User: p.GetUser(), Protocol: view.Protocol(p.GetProtocol()), Concurrency: int(p.GetConcurrency()),
 		RequestTimeout: p.GetRequestTimeout().AsDuration(), Drain: p.GetDrain().AsDuration(),
-		ReadyTimeout: p.GetReadyTimeout().AsDuration(),
-		Group:        p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(),
+		ReadyTimeout: p.GetReadyTimeout().AsDuration(), GracePeriod: p.GetGracePeriod().AsDuration(),
+		Group: p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(),
+		Metadata: service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},
+		Container: service.Container{
+			Image: c.GetImage(), Digest: c.GetDigest(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
+			Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), ReadOnlyRoot: c.GetReadOnlyRoot(),
+			RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
+		},
+		Resources: service.Resources{
+			MemoryBytes: r.GetMemoryBytes(), MemoryRequestBytes: r.GetMemoryRequestBytes(),
+			MilliCPU: r.GetMilliCpu(), MaxProcesses: r.GetMaxProcesses(),
+		},
+		Probes: service.Probes{
+			Startup:   wire.ProbeFromProto(p.GetStartupProbe()),
+			Readiness: wire.ProbeFromProto(p.GetReadinessProbe()),
+			Liveness:  wire.ProbeFromProto(p.GetLivenessProbe()),
+		},
 	}
-	if len(p.GetEnv()) > 0 {
-		t.Env = p.GetEnv()
+	for _, s := range p.GetSecrets() {
+		t.Secrets = append(t.Secrets, service.SecretRef{
+			Name: s.GetName(), Key: s.GetKey(), AllKeys: s.GetAllKeys(), Env: s.GetEnv(), Path: s.GetPath(),
+			Optional: s.GetOptional(), Version: int(s.GetVersion()), ResolvedVersion: int(s.GetResolvedVersion()),
+		})
 	}
 	return t
 }

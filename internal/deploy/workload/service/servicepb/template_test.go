@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 func TestTemplate_RoundTrip(t *testing.T) {
@@ -17,7 +18,7 @@ func TestTemplate_RoundTrip(t *testing.T) {
 		"zero": {},
 		"all": {
 			Command: []string{"serve", "$(PORT)"}, Artifact: "sha256:ab", Env: map[string]string{"A": "b"}, Dir: "/srv",
-			ReadyPath: "/ready", User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
+			Probes: service.Probes{Readiness: fleet.HTTPProbe("/ready")}, User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
 			ReadyTimeout: 1500 * time.Millisecond, Group: "g", Handover: "exclusive", Idempotent: true,
 		},
 	} {

@@ -1,0 +1,169 @@
+package service
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canonical"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Template specifies how a revision's instances run. It excludes the instance count, host names, tags
+// and traffic, so changing those does not create a revision.
+type Template struct {
+	// Metadata is the revision's optional name, labels and annotations.
+	Metadata Metadata `json:"metadata,omitzero"`
+	// Command is the program and its arguments as given; $(VAR) is expanded by the host. In a container
+	// it is optional, and replaces the image's entrypoint and arguments.
+	Command []string `json:"command"`
+	// Artifact is the digest ("sha256:…") of the file that Command[0] named, when it was a local file.
+	Artifact string `json:"artifact,omitempty"`
+	// Source is the digest of an uploaded source directory, in a copy of which each instance runs.
+	Source string `json:"source,omitempty"`
+	// Container is set if instances run from a container image.
+	Container Container         `json:"container,omitzero"`
+	Env       map[string]string `json:"env,omitempty"`
+	Secrets   []SecretRef       `json:"secrets,omitempty"`
+	// Dir is the working directory. The default is the source directory, the image's working
+	// directory, or else an empty directory for each instance.
+	Dir string `json:"dir,omitempty"`
+	// User is the account that instances run as, in the form USER[:GROUP] for a container.
+	User      string        `json:"user,omitempty"`
+	Resources Resources     `json:"resources,omitzero"`
+	Protocol  view.Protocol `json:"protocol,omitempty"` // empty means HTTP/1.1
+	Probes    Probes        `json:"probes,omitzero"`
+	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
+	Concurrency    int           `json:"concurrency,omitempty"`
+	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
+	Drain          time.Duration `json:"drain,omitempty"`          // time to finish requests; zero means 30 s
+	GracePeriod    time.Duration `json:"gracePeriod,omitempty"`    // from SIGTERM to SIGKILL; zero means 10 s
+	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
+	// Group names a request group to share with other revisions. If empty, the revision has its own.
+	Group string `json:"group,omitempty"`
+	// Handover is [HandoverExclusive], or empty if revisions may overlap.
+	Handover   string `json:"handover,omitempty"`
+	Idempotent bool   `json:"idempotent,omitempty"` // every HTTP method is safe to retry
+}
+
+// Metadata describes a revision. As in Knative, changing it creates a new revision.
+type Metadata struct {
+	// Name is the revision's name. If it is empty, the revision is named by its number.
+	Name        string            `json:"name,omitempty"`
+	Labels      map[string]string `json:"labels,omitempty"`
+	Annotations map[string]string `json:"annotations,omitempty"`
+}
+
+// Container holds the settings that apply only to container images.
+type Container struct {
+	// Image is the image reference as the user wrote it.
+	Image string `json:"image,omitempty"`
+	// Digest pins Image. If it is empty in a deploy request, the control plane resolves it.
+	Digest string `json:"digest,omitempty"`
+	// PullSecret names a secret that holds registry credentials in Docker's config.json format.
+	PullSecret string `json:"pullSecret,omitempty"`
+	// Args replaces the arguments that the image passes to its entrypoint.
+	Args []string `json:"args,omitempty"`
+	// Port is the port that the program listens on inside the container, or zero if undeclared.
+	Port int `json:"port,omitempty"`
+	// EmptyDirs lists the absolute paths at which each instance gets an empty, writable directory.
+	EmptyDirs    []string `json:"emptyDirs,omitempty"`
+	ReadOnlyRoot bool     `json:"readOnlyRoot,omitempty"`
+	// RunAsNonRoot refuses to start the container as user 0.
+	RunAsNonRoot bool `json:"runAsNonRoot,omitempty"`
+	// DropCapabilities lists Linux capabilities to remove, such as "NET_RAW" or "ALL".
+	DropCapabilities []string `json:"dropCapabilities,omitempty"`
+}
+
+// SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
+// variable. Each version of a secret holds one or more values, by key.
+type SecretRef struct {
+	Name string `json:"name"`
+	// Key selects one value. It may be empty if the secret has only one.
+	Key string `json:"key,omitempty"`
+	// AllKeys delivers every value under its key. Path is then a directory, and Env an optional prefix.
+	AllKeys bool `json:"allKeys,omitempty"`
+	// Version is the requested version. Zero means the latest at the time of the deploy.
+	Version int `json:"version,omitempty"`
+	// ResolvedVersion is the version that instances receive. The control plane sets it at each deploy.
+	ResolvedVersion int    `json:"resolvedVersion,omitempty"`
+	Env             string `json:"env,omitempty"`
+	Path            string `json:"path,omitempty"`
+	// Optional allows the deploy even if the secret or key does not exist.
+	Optional bool `json:"optional,omitempty"`
+}
+
+// Resources limits each instance. Zero fields mean no limit.
+type Resources struct {
+	MemoryBytes int64 `json:"memoryBytes,omitempty"`
+	// MemoryRequestBytes is the memory that placement reserves. The default is MemoryBytes.
+	MemoryRequestBytes int64 `json:"memoryRequestBytes,omitempty"`
+	MilliCPU           int64 `json:"milliCPU,omitempty"`     // thousandths of a core
+	MaxProcesses       int64 `json:"maxProcesses,omitempty"` // processes and threads
+}
+
+// Probes holds a revision's health checks. Each is optional.
+type Probes struct {
+	// Startup must pass once before the other probes begin. If it fails, the instance is restarted.
+	Startup fleet.Probe `json:"startup,omitzero"`
+	// Readiness decides whether the instance receives traffic. It never causes a restart.
+	Readiness fleet.Probe `json:"readiness,omitzero"`
+	// Liveness restarts the instance when it fails.
+	Liveness fleet.Probe `json:"liveness,omitzero"`
+}
+
+// IsContainer reports whether instances run from a container image.
+func (t Template) IsContainer() bool { return t.Container.Image != "" }
+
+// Digest hashes the template to "sha256:" and 64 hex digits. The hash is keyed, so that it cannot
+// confirm a guess at secret environment values.
+func (t Template) Digest(key string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	mac.Write(t.encode())
+	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
+}
+
+// Equal reports whether two templates have the same settings. Nil and empty collections are equal.
+func (t Template) Equal(o Template) bool { return bytes.Equal(t.encode(), o.encode()) }
+
+// encode returns the canonical encoding of t, with the field numbers of template.proto.
+func (t Template) encode() canonical.Message {
+	var empty canonical.Message
+	c, r, md := t.Container, t.Resources, t.Metadata
+	m := make(canonical.Message, 0, 256).List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
+		Text(5, t.Source).Text(6, t.User).Int(7, int64(t.Concurrency)).
+		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
+		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent).
+		Text(14, string(t.Protocol)).Duration(15, t.GracePeriod).
+		Optional(16, empty.Text(1, md.Name).Map(2, md.Labels).Map(3, md.Annotations)).
+		Optional(17, empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
+			Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
+			List(9, c.DropCapabilities)).
+		Optional(18, empty.Int(1, r.MemoryBytes).Int(2, r.MemoryRequestBytes).Int(3, r.MilliCPU).Int(4, r.MaxProcesses)).
+		Optional(19, encodeProbe(t.Probes.Startup)).
+		Optional(20, encodeProbe(t.Probes.Readiness)).
+		Optional(21, encodeProbe(t.Probes.Liveness))
+	for _, s := range t.Secrets {
+		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
+			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
+	}
+	return m
+}
+
+func encodeProbe(p fleet.Probe) canonical.Message {
+	return canonical.Message{}.Text(1, string(p.Type)).Text(2, p.Path).Map(3, p.Headers).Text(4, p.GRPCService).
+		List(5, p.Command).Duration(6, p.InitialDelay).Duration(7, p.Period).Duration(8, p.Timeout).
+		Int(9, int64(p.SuccessThreshold)).Int(10, int64(p.FailureThreshold))
+}
+
+// clone returns a copy of t in which Command, Env and Secrets can be modified. Its other collections
+// are shared, and must only be replaced.
+func (t Template) clone() Template {
+	t.Command, t.Env, t.Secrets = slices.Clone(t.Command), maps.Clone(t.Env), slices.Clone(t.Secrets)
+	return t
+}
