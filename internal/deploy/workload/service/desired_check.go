@@ -86,17 +86,15 @@ func (t Template) Validate() error {
 }
 
 func (t Template) checkCommand() error {
+	if err := t.checkContainer(); err != nil || t.IsContainer() {
+		return err
+	}
 	const hint = "put the program and its arguments after --, e.g. fairlead deploy hello -- python3 -m http.server '$(PORT)'"
 	if len(t.Command) == 0 || t.Command[0] == "" {
 		return naming.Invalidf(hint, "no command specified")
 	}
-	for _, w := range t.Command {
-		if strings.ContainsRune(w, 0) {
-			return naming.Invalidf("", "the command contains a NUL byte")
-		}
-		if len(w) > maxArgBytes {
-			return naming.Invalidf("", "command argument is too long: %d bytes (the limit is %d)", len(w), maxArgBytes)
-		}
+	if err := checkArguments(t.Command); err != nil {
+		return err
 	}
 	if t.Artifact != "" {
 		return CheckDigest(t.Artifact)
@@ -104,6 +102,18 @@ func (t Template) checkCommand() error {
 	if c := t.Command[0]; strings.Contains(c, "/") && !path.IsAbs(c) {
 		return naming.Invalidf("use `fairlead deploy`, which uploads the file, or an absolute path that exists on the hosts",
 			"command %q is a relative path, and no artifact was uploaded for it", c)
+	}
+	return nil
+}
+
+func checkArguments(args []string) error {
+	for _, w := range args {
+		if strings.ContainsRune(w, 0) {
+			return naming.Invalidf("", "the command contains a NUL byte")
+		}
+		if len(w) > maxArgBytes {
+			return naming.Invalidf("", "command argument is too long: %d bytes (the limit is %d)", len(w), maxArgBytes)
+		}
 	}
 	return nil
 }
@@ -168,14 +178,14 @@ func (t Template) checkPathsAndUser() error {
 	if p := t.Probes.Readiness.Path; p != "" && (p[0] != '/' || !isValidURLPath(p)) {
 		return naming.Invalidf("use a path that starts with a slash, e.g. /healthz", "invalid ready path %q", p)
 	}
-	if u := t.User; u != "" && !isValidUserName(u) {
+	if u := t.User; u != "" && !t.hasValidUser() {
 		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", u)
 	}
 	return nil
 }
 
 func isValidUserName(u string) bool {
-	return len(u) <= 32 && u[0] != '-' && strings.Trim(u, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
+	return u != "" && len(u) <= 32 && u[0] != '-' && strings.Trim(u, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
 }
 
 func (t Template) checkConcurrencyAndTimeouts() error {

@@ -1,0 +1,86 @@
+package service
+
+import (
+	"cmp"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/google/go-containerregistry/pkg/name"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// maxEmptyDirs limits the number of empty directories in a container.
+const maxEmptyDirs = 64
+
+var capabilityName = regexp.MustCompile(`^[A-Za-z_]{1,32}$`)
+
+// PinnedImage returns the image reference followed by its digest, such as "nginx:1.27@sha256:…".
+func (c Container) PinnedImage() string {
+	if c.Digest == "" || strings.Contains(c.Image, "@") {
+		return c.Image
+	}
+	return c.Image + "@" + c.Digest
+}
+
+func (t Template) checkContainer() error {
+	c := t.Container
+	switch {
+	case !t.IsContainer() && (Template{Container: c}).Equal(Template{}):
+		return nil
+	case !t.IsContainer():
+		return naming.Invalidf("add --image, or remove the container settings",
+			"container settings, such as a port or a pull secret, require an image")
+	case t.Source != "" || t.Artifact != "":
+		return naming.Invalidf("add the files to the image",
+			"an image cannot be combined with a source directory or an uploaded executable")
+	case c.Port < 0 || c.Port > 65535:
+		return naming.Invalidf("", "invalid container port %d: must be between 1 and 65535", c.Port)
+	case len(t.Command) > 0 && t.Command[0] == "":
+		return naming.Invalidf("omit the command to use the image's entrypoint", "the command is empty")
+	}
+	for _, capability := range c.DropCapabilities {
+		if !capabilityName.MatchString(capability) {
+			return naming.Invalidf("use a name such as NET_RAW, or ALL", "invalid capability %q", capability)
+		}
+	}
+	return cmp.Or(c.checkImage(), c.checkEmptyDirs(), checkArguments(slices.Concat(t.Command, c.Args)))
+}
+
+func (c Container) checkImage() error {
+	ref, err := name.ParseReference(c.Image)
+	if err != nil {
+		return naming.Invalidf("use [REGISTRY/]NAME[:TAG] with a lower-case name, e.g. registry.example.com/api:1.4",
+			"invalid image reference %q", c.Image)
+	}
+	if c.Digest == "" {
+		return nil
+	}
+	if CheckDigest(c.Digest) != nil {
+		return naming.Invalidf(`use "sha256:" followed by 64 lowercase hex digits`, "invalid image digest %q", c.Digest)
+	}
+	if pinned, ok := ref.(name.Digest); ok && pinned.DigestStr() != c.Digest {
+		return naming.Invalidf("", "image %s does not have the digest %s", c.Image, c.Digest)
+	}
+	return nil
+}
+
+func (c Container) checkEmptyDirs() error {
+	if len(c.EmptyDirs) > maxEmptyDirs {
+		return naming.Invalidf("", "too many empty directories: %d (the limit is %d)", len(c.EmptyDirs), maxEmptyDirs)
+	}
+	for _, dir := range c.EmptyDirs {
+		if !path.IsAbs(dir) || path.Clean(dir) == "/" || strings.ContainsRune(dir, 0) {
+			return naming.Invalidf("use an absolute path other than /", "invalid path %q for an empty directory", dir)
+		}
+	}
+	return nil
+}
+
+// hasValidUser reports whether t.User is a user name or ID or, for a container, USER:GROUP.
+func (t Template) hasValidUser() bool {
+	user, group, hasGroup := strings.Cut(t.User, ":")
+	return isValidUserName(user) && (!hasGroup || t.IsContainer() && isValidUserName(group))
+}
