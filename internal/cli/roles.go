@@ -100,6 +100,7 @@ type upCmd struct {
 	artifactsFlag
 	reconnectFlag
 	regionFlag
+	listenerFlags
 	bodyTimeoutFlag
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
@@ -114,7 +115,8 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
-		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Listeners: options.Listeners(cmd.listenerFlags),
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -149,6 +151,7 @@ type joinFlags struct {
 
 type gatewayCmd struct {
 	joinFlags
+	listenerFlags
 	bodyTimeoutFlag
 	Listen     string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Listen address for connections from hosts. Every host must be able to reach it. Default: ${default}."`
@@ -160,7 +163,8 @@ type gatewayCmd struct {
 
 func (cmd *gatewayCmd) Run(c *invocation) error {
 	return c.env.Roles.Gateway(c.ctx, options.Gateway{
-		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
+		Listeners: options.Listeners(cmd.listenerFlags),
+		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
@@ -52,6 +53,7 @@ type gatewayConfig struct {
 	zone               string        // empty means no zone preference
 	// onDrained is called during shutdown, once no requests are in flight.
 	onDrained func()
+	listeners options.Listeners
 }
 
 func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
@@ -72,6 +74,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
+		Listeners:   listener.Config{Internal: cfg.listeners.InternalListen},
 		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -214,7 +217,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 		return err
 	}
 	g, err := openGateway(p, gatewayConfig{
-		Config: joinConfig(identity.Gateway, o.Join),
+		Config: joinConfig(identity.Gateway, o.Join), listeners: o.Listeners,
 		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone,
 	})
 	if err != nil {

@@ -1472,8 +1472,10 @@ type GetStatusResponse struct {
 	Subscribers []*ViewSubscriber `protobuf:"bytes,22,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
 	Stops       []*PendingStop    `protobuf:"bytes,23,rep,name=stops,proto3" json:"stops,omitempty"`
 	// The number of clients that the service's policy denies but that may still use a cached view.
-	Denied        int32          `protobuf:"varint,24,opt,name=denied,proto3" json:"denied,omitempty"`
-	Health        *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
+	Denied int32          `protobuf:"varint,24,opt,name=denied,proto3" json:"denied,omitempty"`
+	Health *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
+	// The host names whose certificates are valid or being obtained. Problems are listed in alerts.
+	Certificates  []*Condition `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1679,6 +1681,13 @@ func (x *GetStatusResponse) GetDenied() int32 {
 func (x *GetStatusResponse) GetHealth() *ServiceHealth {
 	if x != nil {
 		return x.Health
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetCertificates() []*Condition {
+	if x != nil {
+		return x.Certificates
 	}
 	return nil
 }
@@ -5571,7 +5580,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xe6\b\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xa2\t\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5604,7 +5613,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vsubscribers\x18\x16 \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x12.\n" +
 	"\x05stops\x18\x17 \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\x12\x16\n" +
 	"\x06denied\x18\x18 \x01(\x05R\x06denied\x122\n" +
-	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xdd\x01\n" +
+	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12:\n" +
+	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
@@ -6077,98 +6087,99 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	19, // 34: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	2,  // 35: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
 	13, // 36: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	91, // 37: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24, // 38: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23, // 39: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	89, // 40: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	91, // 41: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	89, // 42: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	89, // 43: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25, // 44: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	16, // 45: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	87, // 46: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,  // 47: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	52, // 48: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13, // 49: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,  // 50: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	55, // 51: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	89, // 52: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	88, // 53: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	58, // 54: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	60, // 55: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	91, // 56: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	89, // 57: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	68, // 58: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	91, // 59: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 60: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	79, // 61: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,  // 62: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	91, // 63: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 64: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,  // 65: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,  // 66: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,  // 67: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,  // 68: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11, // 69: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17, // 70: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28, // 71: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30, // 72: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	32, // 73: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	34, // 74: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	36, // 75: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	38, // 76: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	40, // 77: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	42, // 78: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	44, // 79: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	46, // 80: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	48, // 81: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	50, // 82: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	53, // 83: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	56, // 84: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	59, // 85: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	62, // 86: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	64, // 87: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	66, // 88: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	69, // 89: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	77, // 90: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	71, // 91: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	73, // 92: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	75, // 93: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	80, // 94: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,  // 95: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,  // 96: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10, // 97: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12, // 98: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18, // 99: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29, // 100: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	31, // 101: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	33, // 102: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	35, // 103: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	37, // 104: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	39, // 105: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	41, // 106: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	43, // 107: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	45, // 108: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	47, // 109: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	49, // 110: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	51, // 111: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	54, // 112: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	57, // 113: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61, // 114: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	63, // 115: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	65, // 116: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	67, // 117: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	70, // 118: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	78, // 119: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	72, // 120: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	74, // 121: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	76, // 122: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	81, // 123: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	95, // [95:124] is the sub-list for method output_type
-	66, // [66:95] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	1,  // 37: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	91, // 38: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24, // 39: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23, // 40: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	89, // 41: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	91, // 42: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	89, // 43: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	89, // 44: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25, // 45: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	16, // 46: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	87, // 47: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,  // 48: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	52, // 49: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13, // 50: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,  // 51: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	55, // 52: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	89, // 53: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	88, // 54: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	58, // 55: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	60, // 56: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	91, // 57: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	89, // 58: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	68, // 59: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	91, // 60: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,  // 61: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	79, // 62: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,  // 63: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	91, // 64: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,  // 65: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,  // 66: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,  // 67: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,  // 68: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,  // 69: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11, // 70: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17, // 71: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28, // 72: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30, // 73: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	32, // 74: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	34, // 75: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	36, // 76: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	38, // 77: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	40, // 78: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	42, // 79: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	44, // 80: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	46, // 81: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	48, // 82: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	50, // 83: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	53, // 84: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	56, // 85: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	59, // 86: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	62, // 87: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	64, // 88: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	66, // 89: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	69, // 90: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	77, // 91: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	71, // 92: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	73, // 93: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	75, // 94: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	80, // 95: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,  // 96: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,  // 97: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10, // 98: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12, // 99: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18, // 100: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29, // 101: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	31, // 102: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	33, // 103: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	35, // 104: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	37, // 105: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	39, // 106: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	41, // 107: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	43, // 108: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	45, // 109: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	47, // 110: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	49, // 111: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	51, // 112: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	54, // 113: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	57, // 114: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61, // 115: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	63, // 116: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	65, // 117: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	67, // 118: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	70, // 119: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	78, // 120: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	72, // 121: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	74, // 122: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	76, // 123: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	81, // 124: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	96, // [96:125] is the sub-list for method output_type
+	67, // [67:96] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

@@ -10,6 +10,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -562,7 +563,9 @@ type Heartbeat struct {
 	// servers.
 	NextMs uint32 `protobuf:"varint,4,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
 	// The time since the last contact with the control plane. Set only by disconnected relays.
-	Age           *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
+	Age *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
+	// Set only by gateways that serve HTTPS, in a stream's first heartbeat and after each change.
+	Https         *HTTPSReport `protobuf:"bytes,11,opt,name=https,proto3" json:"https,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -632,6 +635,155 @@ func (x *Heartbeat) GetAge() *durationpb.Duration {
 	return nil
 }
 
+func (x *Heartbeat) GetHttps() *HTTPSReport {
+	if x != nil {
+		return x.Https
+	}
+	return nil
+}
+
+// HTTPSReport describes a gateway's HTTPS listener and its certificates.
+type HTTPSReport struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Port         uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Certificates []*HostCertificate     `protobuf:"bytes,2,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// Why certificate files could not be reloaded. Empty on success.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HTTPSReport) Reset() {
+	*x = HTTPSReport{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HTTPSReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HTTPSReport) ProtoMessage() {}
+
+func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HTTPSReport.ProtoReflect.Descriptor instead.
+func (*HTTPSReport) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *HTTPSReport) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *HTTPSReport) GetCertificates() []*HostCertificate {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+func (x *HTTPSReport) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+// HostCertificate describes the certificate for one public host name of a service.
+type HostCertificate struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Host    string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	// Whether the gateway obtains the certificate by ACME.
+	Acme bool `protobuf:"varint,3,opt,name=acme,proto3" json:"acme,omitempty"`
+	// Unset if the gateway has no certificate for the name.
+	NotAfter *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	// Why the last attempt to obtain or renew the certificate failed. Empty on success.
+	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostCertificate) Reset() {
+	*x = HostCertificate{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostCertificate) ProtoMessage() {}
+
+func (x *HostCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostCertificate.ProtoReflect.Descriptor instead.
+func (*HostCertificate) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *HostCertificate) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *HostCertificate) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *HostCertificate) GetAcme() bool {
+	if x != nil {
+		return x.Acme
+	}
+	return false
+}
+
+func (x *HostCertificate) GetNotAfter() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NotAfter
+	}
+	return nil
+}
+
+func (x *HostCertificate) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 type WaitingRequests struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -642,7 +794,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +806,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +819,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -693,7 +845,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +857,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +870,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
 type WatchRoutesResponse struct {
@@ -736,7 +888,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +900,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +913,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -845,7 +997,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -857,7 +1009,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -870,7 +1022,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -896,7 +1048,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +1060,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +1073,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -968,7 +1120,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -980,7 +1132,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -993,7 +1145,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1056,7 +1208,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1220,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1233,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1214,7 +1366,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1378,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1391,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1277,7 +1429,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1289,7 +1441,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1302,7 +1454,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -1362,7 +1514,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1374,7 +1526,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1387,7 +1539,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -1430,7 +1582,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1594,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1607,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -1483,7 +1635,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1647,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1660,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Subscription) GetService() string {
@@ -1535,7 +1687,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1547,7 +1699,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,7 +1712,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -1584,7 +1736,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1748,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1761,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AppliedView) GetService() string {
@@ -1659,7 +1811,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1823,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1836,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -1829,7 +1981,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1993,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +2006,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -1883,7 +2035,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +2047,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +2060,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -1962,7 +2114,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +2126,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +2139,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2027,7 +2179,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2191,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2204,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2097,7 +2249,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2261,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2274,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2255,7 +2407,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2419,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2432,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -2351,7 +2503,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2515,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2528,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -2404,7 +2556,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2568,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2581,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RouteTag) GetName() string {
@@ -2457,7 +2609,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2621,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2634,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -2513,7 +2665,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2677,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2690,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -2577,7 +2729,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2741,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2754,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -2666,7 +2818,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2830,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2843,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -2729,7 +2881,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2893,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2906,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -2793,7 +2945,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2805,7 +2957,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2818,7 +2970,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -2874,7 +3026,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2886,7 +3038,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2899,7 +3051,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3007,7 +3159,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +3171,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +3184,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3114,7 +3266,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3278,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3291,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3181,7 +3333,7 @@ var File_fairlead_v1_view_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\xea\x01\n" +
+	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
 	"\x12WatchRoutesRequest\x12/\n" +
 	"\x05hello\x18\x01 \x01(\v2\x17.fairlead.v1.RouteHelloH\x00R\x05hello\x12)\n" +
 	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
@@ -3210,14 +3362,25 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
-	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xb8\x01\n" +
+	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xe8\x01\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
 	"\ashed_ms\x18\x03 \x01(\rR\x06shedMs\x12\x17\n" +
 	"\anext_ms\x18\x04 \x01(\rR\x06nextMs\x12+\n" +
 	"\x03age\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x03age\"G\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12.\n" +
+	"\x05https\x18\v \x01(\v2\x18.fairlead.v1.HTTPSReportR\x05https\"y\n" +
+	"\vHTTPSReport\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12@\n" +
+	"\fcertificates\x18\x02 \x03(\v2\x1c.fairlead.v1.HostCertificateR\fcertificates\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xa2\x01\n" +
+	"\x0fHostCertificate\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
+	"\x04acme\x18\x03 \x01(\bR\x04acme\x127\n" +
+	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"G\n" +
 	"\x0fWaitingRequests\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0e\n" +
@@ -3451,7 +3614,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -3461,119 +3624,125 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
 	(*ServiceRejection)(nil),      // 6: fairlead.v1.ServiceRejection
 	(*Heartbeat)(nil),             // 7: fairlead.v1.Heartbeat
-	(*WaitingRequests)(nil),       // 8: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 9: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 10: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 11: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 12: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 13: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 14: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 15: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 16: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 17: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 18: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 19: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 20: fairlead.v1.ViewsApplied
-	(*AppliedView)(nil),           // 21: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 22: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 23: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 24: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 25: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 26: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 27: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 28: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),       // 29: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 30: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 31: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 32: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 33: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 34: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 35: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 36: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 37: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 38: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 39: fairlead.v1.ZoneStatus
-	nil,                           // 40: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 41: fairlead.v1.Epoch
-	(*Version)(nil),               // 42: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 43: google.protobuf.Duration
-	(*Route)(nil),                 // 44: fairlead.v1.Route
+	(*HTTPSReport)(nil),           // 8: fairlead.v1.HTTPSReport
+	(*HostCertificate)(nil),       // 9: fairlead.v1.HostCertificate
+	(*WaitingRequests)(nil),       // 10: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 11: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 12: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 13: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 14: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 15: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 16: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 17: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 18: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 19: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 20: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 21: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 22: fairlead.v1.ViewsApplied
+	(*AppliedView)(nil),           // 23: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 24: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 25: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 26: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 27: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 28: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 29: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 30: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),       // 31: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 32: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 33: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 34: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 35: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 36: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 37: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 38: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 39: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 40: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 41: fairlead.v1.ZoneStatus
+	nil,                           // 42: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 43: fairlead.v1.Epoch
+	(*Version)(nil),               // 44: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 45: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 46: google.protobuf.Timestamp
+	(*Route)(nil),                 // 47: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
 	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	9,  // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	11, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	41, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	42, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	43, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	44, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	43, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	8,  // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	43, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	11, // 14: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	13, // 15: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 16: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	12, // 17: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	41, // 18: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	43, // 19: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	42, // 20: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	42, // 21: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	41, // 22: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	44, // 23: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	16, // 24: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	18, // 25: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	20, // 26: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 27: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	32, // 28: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	36, // 29: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	15, // 30: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	17, // 31: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	19, // 32: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 33: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	21, // 34: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	25, // 35: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	27, // 36: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	26, // 37: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 38: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	12, // 39: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	35, // 40: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	24, // 41: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	23, // 42: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	27, // 43: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	43, // 44: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	41, // 45: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	43, // 46: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	24, // 47: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 48: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	38, // 49: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	29, // 50: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	39, // 51: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	28, // 52: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	41, // 53: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	40, // 54: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	30, // 55: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	31, // 56: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	0,  // 57: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	33, // 58: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	43, // 59: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	34, // 60: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	37, // 61: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	17, // 62: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 63: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 64: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 65: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	14, // 66: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	10, // 67: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	22, // 68: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	67, // [67:69] is the sub-list for method output_type
-	65, // [65:67] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	45, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	10, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	45, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	9,  // 15: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	46, // 16: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	13, // 17: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	15, // 18: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 19: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	14, // 20: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	43, // 21: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	45, // 22: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	44, // 23: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	44, // 24: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	43, // 25: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	47, // 26: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	18, // 27: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	20, // 28: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	22, // 29: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	7,  // 30: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	34, // 31: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	38, // 32: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	17, // 33: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	19, // 34: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	21, // 35: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 36: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	23, // 37: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	27, // 38: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	29, // 39: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	28, // 40: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 41: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	14, // 42: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	37, // 43: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	26, // 44: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	25, // 45: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	29, // 46: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	45, // 47: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	43, // 48: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	45, // 49: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	26, // 50: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 51: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	40, // 52: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	31, // 53: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	41, // 54: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	30, // 55: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	43, // 56: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	42, // 57: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	32, // 58: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	33, // 59: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	0,  // 60: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	35, // 61: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	45, // 62: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	36, // 63: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	39, // 64: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	19, // 65: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 66: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 67: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 68: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	16, // 69: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	12, // 70: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	24, // 71: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	70, // [70:72] is the sub-list for method output_type
+	68, // [68:70] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -3588,13 +3757,13 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[8].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[10].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[12].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[14].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -3603,7 +3772,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[20].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[22].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -3619,7 +3788,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -53,6 +53,7 @@ type ControlPlane struct {
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
 	Process
+	Listeners
 	ControlPlane
 	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
 	Zones                         []string // one host per zone; empty means a single host
@@ -79,6 +80,7 @@ type Join struct {
 // Gateway configures `fairlead gateway`.
 type Gateway struct {
 	Process
+	Listeners
 	Join
 	Listen, HostListen, Ops string        // listen addresses for traffic, hosts and metrics
 	Zone                    string        // empty means no zone preference

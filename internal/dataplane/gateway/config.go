@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -42,6 +43,8 @@ type Config struct {
 	Session string
 	// Public is the listen address for client requests. Port 0 picks a free port.
 	Public string
+	// Listeners configures the other listeners for client requests.
+	Listeners listener.Config
 	// HostListen is the address where hosts connect to announce instances and grant credits. Port 0
 	// picks a free port, which is persisted in Dir and reused after a restart.
 	HostListen string

@@ -33,8 +33,20 @@ func newDownstreamListener(l net.Listener) *downstreamListener {
 	return &downstreamListener{Listener: l, wake: make(chan struct{}, 1), open: map[*downstreamConn]struct{}{}, lingering: map[*downstreamConn]struct{}{}}
 }
 
-func (l *downstreamListener) Accept() (net.Conn, error) {
-	nc, err := l.Listener.Accept()
+func (l *downstreamListener) Accept() (net.Conn, error) { return l.track(l.Listener.Accept()) }
+
+func (g *Gateway) trackClients(l net.Listener, name string) net.Listener {
+	return trackedListener{g.cfg.WrapListener(l, name), g.clients}
+}
+
+type trackedListener struct {
+	net.Listener
+	clients *downstreamListener
+}
+
+func (l trackedListener) Accept() (net.Conn, error) { return l.clients.track(l.Listener.Accept()) }
+
+func (l *downstreamListener) track(nc net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -27,7 +28,7 @@ type Gateway struct {
 	router       *requestRouter
 	metrics      *metrics
 	dirLock      *os.File
-	public       net.Listener
+	public       *listener.Set
 	clients      *downstreamListener
 	hostListener net.Listener
 	httpServer   *http.Server
@@ -59,19 +60,22 @@ func New(cfg Config) (*Gateway, error) {
 	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if g.public, err = net.Listen("tcp", cfg.Public); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot listen for requests: %w", err), g.dirLock.Close())
+	if g.public, err = listener.Open(cfg.Public, cfg.Listeners); err != nil {
+		return nil, errors.Join(err, g.dirLock.Close())
 	}
 	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
 		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
 	}
-	g.clients = newDownstreamListener(cfg.WrapListener(g.public, "requests"))
+	g.clients = newDownstreamListener(nil)
 	g.httpServer, g.grpc = g.newHTTPServer(), g.newCreditGRPCServer()
 	return g, nil
 }
 
 // PublicAddr returns the address that accepts client requests.
-func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr() }
+func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr(listener.HTTP) }
+
+// Addr returns the address of a request listener, or nil if it is not enabled.
+func (g *Gateway) Addr(kind listener.Kind) net.Addr { return g.public.Addr(kind) }
 
 // HostAddr returns the address to which hosts connect to announce instances and grant credits.
 func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
@@ -135,7 +139,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	failed := make(chan error, 2)
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := g.httpServer.Serve(g.clients); !errors.Is(err, http.ErrServerClosed) {
+		if err := g.public.Serve(g.httpServer, g.trackClients); !errors.Is(err, http.ErrServerClosed) {
 			failed <- fmt.Errorf("cannot serve requests: %w", err)
 		}
 	})

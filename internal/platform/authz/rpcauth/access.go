@@ -63,7 +63,7 @@ func Rules() []Rule {
 		{Anonymous, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
 		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
-		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", procSubscribe, procReport, procRevocations, procRenew}},
+		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
 		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
