@@ -7,15 +7,17 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/google/go-containerregistry/pkg/name"
-
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // maxEmptyDirs limits the number of empty directories in a container.
 const maxEmptyDirs = 64
 
-var capabilityName = regexp.MustCompile(`^[A-Za-z_]{1,32}$`)
+var (
+	capabilityName = regexp.MustCompile(`^[A-Za-z_]+$`)
+	// imageReference matches [REGISTRY/]NAME[:TAG][@DIGEST].
+	imageReference = regexp.MustCompile(`^([\w.:\[\]-]+/)?\w[\w./-]*(:\w[\w.-]*)?(@sha256:[0-9a-f]+)?$`)
+)
 
 // PinnedImage returns the image reference followed by its digest, such as "nginx:1.27@sha256:…".
 func (c Container) PinnedImage() string {
@@ -50,9 +52,8 @@ func (t Template) checkContainer() error {
 }
 
 func (c Container) checkImage() error {
-	ref, err := name.ParseReference(c.Image)
-	if err != nil {
-		return naming.Invalidf("use [REGISTRY/]NAME[:TAG] with a lower-case name, e.g. registry.example.com/api:1.4",
+	if !imageReference.MatchString(c.Image) {
+		return naming.Invalidf("use [REGISTRY/]NAME[:TAG], e.g. registry.example.com/api:1.4",
 			"invalid image reference %q", c.Image)
 	}
 	if c.Digest == "" {
@@ -61,7 +62,7 @@ func (c Container) checkImage() error {
 	if CheckDigest(c.Digest) != nil {
 		return naming.Invalidf(`use "sha256:" followed by 64 lowercase hex digits`, "invalid image digest %q", c.Digest)
 	}
-	if pinned, ok := ref.(name.Digest); ok && pinned.DigestStr() != c.Digest {
+	if _, pinned, ok := strings.Cut(c.Image, "@"); ok && pinned != c.Digest {
 		return naming.Invalidf("", "image %s does not have the digest %s", c.Image, c.Digest)
 	}
 	return nil
