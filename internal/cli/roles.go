@@ -82,18 +82,6 @@ func wrapUnavailable(err error) error {
 	return err
 }
 
-type bodyTimeoutFlag struct {
-	BodyTimeout time.Duration `name:"body-timeout" placeholder:"20s" default:"20s" help:"Maximum pause in a request body. After this long, the body must also average 500 bytes per second. Slower requests get a 408 unless the response has started. Default: ${default}."`
-}
-
-// Validate rejects a --body-timeout value that is not positive.
-func (b bodyTimeoutFlag) Validate() error {
-	if b.BodyTimeout <= 0 {
-		return errors.New("--body-timeout must be positive")
-	}
-	return nil
-}
-
 type upCmd struct {
 	storeFlag
 	minReadyFlag
@@ -101,7 +89,7 @@ type upCmd struct {
 	reconnectFlag
 	regionFlag
 	listenerFlags
-	bodyTimeoutFlag
+	proxyFlags
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -117,7 +105,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Listeners: options.Listeners(cmd.listenerFlags),
 		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
-		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
+		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
 
@@ -152,7 +140,7 @@ type joinFlags struct {
 type gatewayCmd struct {
 	joinFlags
 	listenerFlags
-	bodyTimeoutFlag
+	proxyFlags
 	Listen     string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Listen address for connections from hosts. Every host must be able to reach it. Default: ${default}."`
 	Ops        string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7703" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -164,7 +152,7 @@ type gatewayCmd struct {
 func (cmd *gatewayCmd) Run(c *invocation) error {
 	return c.env.Roles.Gateway(c.ctx, options.Gateway{
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
+		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	})
 }
 

@@ -49,8 +49,8 @@ type gatewayConfig struct {
 	enroll.Config
 	public, hostListen string        // listen addresses for application traffic and for hosts
 	drainTimeout       time.Duration // how long shutdown waits for in-flight requests
-	bodyTimeout        time.Duration // maximum pause in a request body
-	zone               string        // empty means no zone preference
+	proxy              options.Proxy
+	zone               string // empty means no zone preference
 	// onDrained is called during shutdown, once no requests are in flight.
 	onDrained func()
 	listeners options.Listeners
@@ -80,8 +80,9 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
 		},
+		BodyTimeout: cfg.proxy.BodyTimeout, TrustedProxies: cfg.proxy.TrustedProxies,
 		VerifyAssignment: g.keys.VerifyAssignment,
-		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drainTimeout, BodyTimeout: cfg.bodyTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
+		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drainTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
 	})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
@@ -218,7 +219,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	}
 	g, err := openGateway(p, gatewayConfig{
 		Config: joinConfig(identity.Gateway, o.Join), listeners: o.Listeners,
-		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, bodyTimeout: o.BodyTimeout, zone: o.Zone,
+		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, proxy: o.Proxy, zone: o.Zone,
 	})
 	if err != nil {
 		return err

@@ -135,7 +135,7 @@ func (lc *localCluster) open() error {
 	var err error
 	lc.gateway, err = openGateway(lc.p, gatewayConfig{
 		Config: member(identity.Gateway, localGatewayName), listeners: lc.opts.Listeners,
-		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drainTimeout: lc.opts.Drain, bodyTimeout: lc.opts.BodyTimeout,
+		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drainTimeout: lc.opts.Drain, proxy: lc.opts.Proxy,
 		// Stop the hosts after requests have drained but while the gateway is still connected, because
 		// hosts wait for it to release their instances.
 		onDrained: func() { lc.stopHosts() },

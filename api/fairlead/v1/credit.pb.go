@@ -262,8 +262,10 @@ type InstanceOffer struct {
 	Slot        string `protobuf:"bytes,8,opt,name=slot,proto3" json:"slot,omitempty"`
 	// The token from the slot's AssignCommand.
 	AssignmentToken string `protobuf:"bytes,9,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The protocol in the revision's template. If empty, the protocol of the service's view applies.
+	Protocol      string `protobuf:"bytes,10,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceOffer) Reset() {
@@ -355,6 +357,13 @@ func (x *InstanceOffer) GetSlot() string {
 func (x *InstanceOffer) GetAssignmentToken() string {
 	if x != nil {
 		return x.AssignmentToken
+	}
+	return ""
+}
+
+func (x *InstanceOffer) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
 	}
 	return ""
 }
@@ -1207,7 +1216,7 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\vCreditHello\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
-	"\asession\x18\x03 \x01(\tR\asession\"\x89\x02\n" +
+	"\asession\x18\x03 \x01(\tR\asession\"\xa5\x02\n" +
 	"\rInstanceOffer\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -1217,7 +1226,9 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\x05grant\x18\x06 \x01(\x05R\x05grant\x12!\n" +
 	"\frevision_uid\x18\a \x01(\tR\vrevisionUid\x12\x12\n" +
 	"\x04slot\x18\b \x01(\tR\x04slot\x12)\n" +
-	"\x10assignment_token\x18\t \x01(\tR\x0fassignmentToken\"T\n" +
+	"\x10assignment_token\x18\t \x01(\tR\x0fassignmentToken\x12\x1a\n" +
+	"\bprotocol\x18\n" +
+	" \x01(\tR\bprotocol\"T\n" +
 	"\x13InstanceTerminating\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\fdrain_millis\x18\x02 \x01(\x03R\vdrainMillis\",\n" +

@@ -59,7 +59,7 @@ type Up struct {
 	Zones                         []string // one host per zone; empty means a single host
 	KeepInstances                 bool
 	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
-	BodyTimeout                   time.Duration // maximum pause in a request body; zero means 20 s
+	Proxy                         Proxy
 }
 
 // Control configures `fairlead control`.
@@ -85,7 +85,7 @@ type Gateway struct {
 	Listen, HostListen, Ops string        // listen addresses for traffic, hosts and metrics
 	Zone                    string        // empty means no zone preference
 	Drain                   time.Duration // shutdown grace period for requests
-	BodyTimeout             time.Duration // maximum pause in a request body; zero means 20 s
+	Proxy                   Proxy
 }
 
 // Host configures `fairlead host`.

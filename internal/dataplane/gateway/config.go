@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -79,6 +80,8 @@ type Config struct {
 	// the minimum upload rate applies. Neither limit applies once the response starts. The default is
 	// 20s.
 	BodyTimeout time.Duration
+	// TrustedProxies lists the networks whose forwarding headers are accepted.
+	TrustedProxies []netip.Prefix
 	// AbandonedAfter is how long an instance may keep clients waiting without sending any data. After
 	// that, each request that a client abandons counts as an instance failure. The default is 5s.
 	AbandonedAfter time.Duration
