@@ -86,6 +86,7 @@ type upCmd struct {
 	storeFlag
 	minReadyFlag
 	artifactsFlag
+	secretKeyFlags
 	reconnectFlag
 	regionFlag
 	listenerFlags
@@ -104,15 +105,25 @@ type upCmd struct {
 func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
+}
+
+type secretKeyFlags struct {
+	SecretKeyFile string `name:"secret-key-file" placeholder:"FILE" help:"Key that encrypts secrets in the store, created on first use. All replicas need the same key. Default: secret.key in the data directory."`
+	NewSecretKey  bool   `name:"new-secret-key" help:"Replace a lost secret key. Every secret must then be set again."`
+}
+
+func (f secretKeyFlags) secretKey() options.SecretKey {
+	return options.SecretKey{File: f.SecretKeyFile, Replace: f.NewSecretKey}
 }
 
 type controlCmd struct {
 	storeFlag
 	minReadyFlag
 	artifactsFlag
+	secretKeyFlags
 	reconnectFlag
 	regionFlag
 	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
@@ -126,7 +137,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

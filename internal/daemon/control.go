@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
@@ -41,6 +42,7 @@ type controlRole struct {
 	opts        options.ControlPlane
 	ca          *identity.CA
 	keys        *identity.Keystore
+	keyring     *keyring.Keyring
 	store       store.Store
 	bucket      *dir.Bucket
 	hosts       *hostrpc.Server
@@ -102,6 +104,9 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if err := c.openIdentity(apiAddr); err != nil {
 		return err
 	}
+	if err := c.openKeyring(ctx); err != nil {
+		return err
+	}
 	if err := c.openBucket(); err != nil {
 		return err
 	}
@@ -111,6 +116,19 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 
 // hasSharedStore reports whether the store is PostgreSQL, which other replicas may also be using.
 func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
+
+// openKeyring only logs a missing or different key, because services without secrets do not need it.
+func (c *controlRole) openKeyring(ctx context.Context) error {
+	path := cmp.Or(c.opts.SecretKey.File, filepath.Join(c.p.Data, fileSecretKey))
+	c.keyring = &keyring.Keyring{Path: path, Store: c.store}
+	if c.opts.SecretKey.Replace {
+		return c.keyring.Replace(ctx)
+	}
+	if err := c.keyring.Check(ctx); err != nil {
+		c.p.log.Error("secrets are unavailable on this replica", "error", err, "hint", errcode.HintOf(err))
+	}
+	return nil
+}
 
 func (c *controlRole) openBucket() error {
 	open := dir.Open

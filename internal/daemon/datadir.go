@@ -17,11 +17,12 @@ import (
 
 // The control plane's files in the data directory. Other roles use a ROLE/NAME subdirectory.
 const (
-	dirControl = "control"
-	dirCA      = "ca"
-	dirBucket  = "bucket"
-	fileLock   = "lock"
-	fileStore  = "store.db"
+	dirControl    = "control"
+	dirCA         = "ca"
+	dirBucket     = "bucket"
+	fileLock      = "lock"
+	fileStore     = "store.db"
+	fileSecretKey = "secret.key"
 )
 
 // dataDirError wraps err with the directory's path and a hint for the user. It returns nil for nil.

@@ -1989,6 +1989,112 @@ func (*SendLogResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
+type FetchSecretRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Zero means the latest, and is allowed only for registry credentials.
+	Version int32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// Empty means all keys.
+	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchSecretRequest) Reset() {
+	*x = FetchSecretRequest{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchSecretRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchSecretRequest) ProtoMessage() {}
+
+func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
+func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *FetchSecretRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FetchSecretRequest) GetVersion() int32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FetchSecretRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type FetchSecretResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Values        map[string][]byte      `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchSecretResponse) Reset() {
+	*x = FetchSecretResponse{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchSecretResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchSecretResponse) ProtoMessage() {}
+
+func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
+func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *FetchSecretResponse) GetValues() map[string][]byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
 type FetchArtifactRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -1998,7 +2104,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2116,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2129,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -2042,7 +2148,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2160,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2173,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -2227,14 +2333,24 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\fR\x04text\x12)\n" +
 	"\x10assignment_token\x18\x04 \x01(\tR\x0fassignmentToken\"\x11\n" +
-	"\x0fSendLogResponse\".\n" +
+	"\x0fSendLogResponse\"T\n" +
+	"\x12FetchSecretRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x05R\aversion\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\"\x9b\x01\n" +
+	"\x13FetchSecretResponse\x12I\n" +
+	"\x06values\x18\x01 \x03(\v2,.fairlead.v1.FetchSecretResponse.ValuesEntryB\x03\x80\x01\x01R\x06values\x1a9\n" +
+	"\vValuesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\".\n" +
 	"\x14FetchArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"-\n" +
 	"\x15FetchArtifactResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xfd\x01\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xcf\x02\n" +
 	"\x12HostControlService\x12E\n" +
 	"\x06Attach\x12\x1a.fairlead.v1.AttachRequest\x1a\x1b.fairlead.v1.AttachResponse(\x010\x01\x12X\n" +
-	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12F\n" +
+	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12P\n" +
+	"\vFetchSecret\x12\x1f.fairlead.v1.FetchSecretRequest\x1a .fairlead.v1.FetchSecretResponse\x12F\n" +
 	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
@@ -2249,7 +2365,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -2276,11 +2392,14 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*SendLogRequest)(nil),          // 22: fairlead.v1.SendLogRequest
 	(*LogLine)(nil),                 // 23: fairlead.v1.LogLine
 	(*SendLogResponse)(nil),         // 24: fairlead.v1.SendLogResponse
-	(*FetchArtifactRequest)(nil),    // 25: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 26: fairlead.v1.FetchArtifactResponse
-	(*Epoch)(nil),                   // 27: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 28: google.protobuf.Duration
-	(*Template)(nil),                // 29: fairlead.v1.Template
+	(*FetchSecretRequest)(nil),      // 25: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 26: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 27: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 28: fairlead.v1.FetchArtifactResponse
+	nil,                             // 29: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 30: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 31: google.protobuf.Duration
+	(*Template)(nil),                // 32: fairlead.v1.Template
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -2288,10 +2407,10 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	9,  // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	10, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	3,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	27, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	30, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	2,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	5,  // 7: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	28, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	31, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
 	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	7,  // 10: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	8,  // 11: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
@@ -2302,30 +2421,33 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	21, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
 	10, // 17: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	13, // 18: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	27, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	27, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	30, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	30, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
 	15, // 21: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	27, // 22: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	30, // 22: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
 	17, // 23: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
 	18, // 24: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
 	19, // 25: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
 	20, // 26: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	29, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	29, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	28, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	28, // 30: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	32, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	32, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	31, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	31, // 30: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
 	23, // 31: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	0,  // 32: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	25, // 33: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	22, // 34: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	11, // 35: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	26, // 36: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	24, // 37: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	35, // [35:38] is the sub-list for method output_type
-	32, // [32:35] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	29, // 32: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 33: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	27, // 34: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	25, // 35: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	22, // 36: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	11, // 37: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	28, // 38: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	26, // 39: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	24, // 40: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	37, // [37:41] is the sub-list for method output_type
+	33, // [33:37] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -2362,7 +2484,7 @@ func file_fairlead_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

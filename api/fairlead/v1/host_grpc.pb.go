@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	HostControlService_Attach_FullMethodName        = "/fairlead.v1.HostControlService/Attach"
 	HostControlService_FetchArtifact_FullMethodName = "/fairlead.v1.HostControlService/FetchArtifact"
+	HostControlService_FetchSecret_FullMethodName   = "/fairlead.v1.HostControlService/FetchSecret"
 	HostControlService_SendLog_FullMethodName       = "/fairlead.v1.HostControlService/SendLog"
 )
 
@@ -35,6 +36,8 @@ type HostControlServiceClient interface {
 	Attach(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[AttachRequest, AttachResponse], error)
 	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(ctx context.Context, in *FetchArtifactRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchArtifactResponse], error)
+	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
+	FetchSecret(ctx context.Context, in *FetchSecretRequest, opts ...grpc.CallOption) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SendLogRequest, SendLogResponse], error)
 }
@@ -79,6 +82,16 @@ func (c *hostControlServiceClient) FetchArtifact(ctx context.Context, in *FetchA
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_FetchArtifactClient = grpc.ServerStreamingClient[FetchArtifactResponse]
 
+func (c *hostControlServiceClient) FetchSecret(ctx context.Context, in *FetchSecretRequest, opts ...grpc.CallOption) (*FetchSecretResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FetchSecretResponse)
+	err := c.cc.Invoke(ctx, HostControlService_FetchSecret_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostControlServiceClient) SendLog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SendLogRequest, SendLogResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &HostControlService_ServiceDesc.Streams[2], HostControlService_SendLog_FullMethodName, cOpts...)
@@ -103,6 +116,8 @@ type HostControlServiceServer interface {
 	Attach(grpc.BidiStreamingServer[AttachRequest, AttachResponse]) error
 	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(*FetchArtifactRequest, grpc.ServerStreamingServer[FetchArtifactResponse]) error
+	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
+	FetchSecret(context.Context, *FetchSecretRequest) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error
 	mustEmbedUnimplementedHostControlServiceServer()
@@ -120,6 +135,9 @@ func (UnimplementedHostControlServiceServer) Attach(grpc.BidiStreamingServer[Att
 }
 func (UnimplementedHostControlServiceServer) FetchArtifact(*FetchArtifactRequest, grpc.ServerStreamingServer[FetchArtifactResponse]) error {
 	return status.Error(codes.Unimplemented, "method FetchArtifact not implemented")
+}
+func (UnimplementedHostControlServiceServer) FetchSecret(context.Context, *FetchSecretRequest) (*FetchSecretResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FetchSecret not implemented")
 }
 func (UnimplementedHostControlServiceServer) SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error {
 	return status.Error(codes.Unimplemented, "method SendLog not implemented")
@@ -163,6 +181,24 @@ func _HostControlService_FetchArtifact_Handler(srv interface{}, stream grpc.Serv
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_FetchArtifactServer = grpc.ServerStreamingServer[FetchArtifactResponse]
 
+func _HostControlService_FetchSecret_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FetchSecretRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServiceServer).FetchSecret(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControlService_FetchSecret_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServiceServer).FetchSecret(ctx, req.(*FetchSecretRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HostControlService_SendLog_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(HostControlServiceServer).SendLog(&grpc.GenericServerStream[SendLogRequest, SendLogResponse]{ServerStream: stream})
 }
@@ -176,7 +212,12 @@ type HostControlService_SendLogServer = grpc.ClientStreamingServer[SendLogReques
 var HostControlService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "fairlead.v1.HostControlService",
 	HandlerType: (*HostControlServiceServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "FetchSecret",
+			Handler:    _HostControlService_FetchSecret_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Attach",

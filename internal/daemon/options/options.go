@@ -29,6 +29,12 @@ type Process struct {
 	Pprof          bool   // serve pprof even if the metrics address is not loopback
 }
 
+// SecretKey selects the key that encrypts secrets in the store.
+type SecretKey struct {
+	File    string // empty selects a file in the data directory
+	Replace bool   // use File even if the store records another key
+}
+
 // ControlPlane contains the options shared by `fairlead up` and `fairlead control`.
 type ControlPlane struct {
 	Store  string // PostgreSQL URL; empty selects SQLite
@@ -38,6 +44,7 @@ type ControlPlane struct {
 	Advertise string
 	// ReplaceCA allows this replica's CA to replace the one recorded in the store.
 	ReplaceCA bool
+	SecretKey SecretKey
 	// MinReady is how long an instance must stay live to count as ready; zero means 3 s.
 	MinReady time.Duration
 	// MaxArtifactBytes is the total size above which unreferenced artifacts are deleted early. Zero

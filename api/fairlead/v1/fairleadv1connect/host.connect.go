@@ -39,6 +39,9 @@ const (
 	// HostControlServiceFetchArtifactProcedure is the fully-qualified name of the HostControlService's
 	// FetchArtifact RPC.
 	HostControlServiceFetchArtifactProcedure = "/fairlead.v1.HostControlService/FetchArtifact"
+	// HostControlServiceFetchSecretProcedure is the fully-qualified name of the HostControlService's
+	// FetchSecret RPC.
+	HostControlServiceFetchSecretProcedure = "/fairlead.v1.HostControlService/FetchSecret"
 	// HostControlServiceSendLogProcedure is the fully-qualified name of the HostControlService's
 	// SendLog RPC.
 	HostControlServiceSendLogProcedure = "/fairlead.v1.HostControlService/SendLog"
@@ -51,6 +54,8 @@ type HostControlServiceClient interface {
 	Attach(context.Context) *connect.BidiStreamForClient[v1.AttachRequest, v1.AttachResponse]
 	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest]) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error)
+	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
+	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context) *connect.ClientStreamForClient[v1.SendLogRequest, v1.SendLogResponse]
 }
@@ -78,6 +83,12 @@ func NewHostControlServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(hostControlServiceMethods.ByName("FetchArtifact")),
 			connect.WithClientOptions(opts...),
 		),
+		fetchSecret: connect.NewClient[v1.FetchSecretRequest, v1.FetchSecretResponse](
+			httpClient,
+			baseURL+HostControlServiceFetchSecretProcedure,
+			connect.WithSchema(hostControlServiceMethods.ByName("FetchSecret")),
+			connect.WithClientOptions(opts...),
+		),
 		sendLog: connect.NewClient[v1.SendLogRequest, v1.SendLogResponse](
 			httpClient,
 			baseURL+HostControlServiceSendLogProcedure,
@@ -91,6 +102,7 @@ func NewHostControlServiceClient(httpClient connect.HTTPClient, baseURL string, 
 type hostControlServiceClient struct {
 	attach        *connect.Client[v1.AttachRequest, v1.AttachResponse]
 	fetchArtifact *connect.Client[v1.FetchArtifactRequest, v1.FetchArtifactResponse]
+	fetchSecret   *connect.Client[v1.FetchSecretRequest, v1.FetchSecretResponse]
 	sendLog       *connect.Client[v1.SendLogRequest, v1.SendLogResponse]
 }
 
@@ -102,6 +114,11 @@ func (c *hostControlServiceClient) Attach(ctx context.Context) *connect.BidiStre
 // FetchArtifact calls fairlead.v1.HostControlService.FetchArtifact.
 func (c *hostControlServiceClient) FetchArtifact(ctx context.Context, req *connect.Request[v1.FetchArtifactRequest]) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error) {
 	return c.fetchArtifact.CallServerStream(ctx, req)
+}
+
+// FetchSecret calls fairlead.v1.HostControlService.FetchSecret.
+func (c *hostControlServiceClient) FetchSecret(ctx context.Context, req *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error) {
+	return c.fetchSecret.CallUnary(ctx, req)
 }
 
 // SendLog calls fairlead.v1.HostControlService.SendLog.
@@ -116,6 +133,8 @@ type HostControlServiceHandler interface {
 	Attach(context.Context, *connect.BidiStream[v1.AttachRequest, v1.AttachResponse]) error
 	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest], *connect.ServerStream[v1.FetchArtifactResponse]) error
+	// FetchSecret returns values of a secret to a host that runs a revision that refers to them.
+	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error)
 }
@@ -139,6 +158,12 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 		connect.WithSchema(hostControlServiceMethods.ByName("FetchArtifact")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostControlServiceFetchSecretHandler := connect.NewUnaryHandler(
+		HostControlServiceFetchSecretProcedure,
+		svc.FetchSecret,
+		connect.WithSchema(hostControlServiceMethods.ByName("FetchSecret")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostControlServiceSendLogHandler := connect.NewClientStreamHandler(
 		HostControlServiceSendLogProcedure,
 		svc.SendLog,
@@ -151,6 +176,8 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 			hostControlServiceAttachHandler.ServeHTTP(w, r)
 		case HostControlServiceFetchArtifactProcedure:
 			hostControlServiceFetchArtifactHandler.ServeHTTP(w, r)
+		case HostControlServiceFetchSecretProcedure:
+			hostControlServiceFetchSecretHandler.ServeHTTP(w, r)
 		case HostControlServiceSendLogProcedure:
 			hostControlServiceSendLogHandler.ServeHTTP(w, r)
 		default:
@@ -168,6 +195,10 @@ func (UnimplementedHostControlServiceHandler) Attach(context.Context, *connect.B
 
 func (UnimplementedHostControlServiceHandler) FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest], *connect.ServerStream[v1.FetchArtifactResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FetchArtifact is not implemented"))
+}
+
+func (UnimplementedHostControlServiceHandler) FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FetchSecret is not implemented"))
 }
 
 func (UnimplementedHostControlServiceHandler) SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error) {
