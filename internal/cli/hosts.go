@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 type hostsCmd struct {
@@ -68,9 +69,10 @@ func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 			rows = append(rows, []string{
 				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
+				service.FormatMemory(h.GetReservedMemoryBytes()) + "/" + service.FormatMemory(h.GetMemoryBytes()),
 			})
 		}
-		c.out.printTable("HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE", rows)
+		c.out.printTable("HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE MEMORY-RESERVED", rows)
 		for _, h := range m.GetHosts() {
 			if h.GetDetail().GetMessage() != "" {
 				c.out.line("%s: %s", h.GetName(), h.GetDetail().GetMessage())

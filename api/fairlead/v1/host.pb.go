@@ -272,8 +272,14 @@ type HostCapacity struct {
 	FreeBytes int64 `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	// Why the host accepts no more instances. Empty if it accepts them.
 	UnschedulableReason string `protobuf:"bytes,2,opt,name=unschedulable_reason,json=unschedulableReason,proto3" json:"unschedulable_reason,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The memory that instances may reserve in total. Zero if unknown.
+	MemoryBytes int64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// Why the host cannot enforce resource limits. Empty if it can.
+	NoLimitsReason string `protobuf:"bytes,4,opt,name=no_limits_reason,json=noLimitsReason,proto3" json:"no_limits_reason,omitempty"`
+	// Set if runc is not installed.
+	NoContainerRuntime bool `protobuf:"varint,5,opt,name=no_container_runtime,json=noContainerRuntime,proto3" json:"no_container_runtime,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -318,6 +324,27 @@ func (x *HostCapacity) GetUnschedulableReason() string {
 		return x.UnschedulableReason
 	}
 	return ""
+}
+
+func (x *HostCapacity) GetMemoryBytes() int64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *HostCapacity) GetNoLimitsReason() string {
+	if x != nil {
+		return x.NoLimitsReason
+	}
+	return ""
+}
+
+func (x *HostCapacity) GetNoContainerRuntime() bool {
+	if x != nil {
+		return x.NoContainerRuntime
+	}
+	return false
 }
 
 // HostLeaving announces a graceful shutdown. The control plane replies with a ReleaseCommand when
@@ -2205,11 +2232,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\alibrary\x18\x06 \x01(\tR\alibrary\x12\x18\n" +
 	"\aleaving\x18\a \x01(\bR\aleaving\x125\n" +
 	"\bcapacity\x18\b \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x0e\n" +
-	"\x02ip\x18\t \x01(\tR\x02ip\"`\n" +
+	"\x02ip\x18\t \x01(\tR\x02ip\"\xdf\x01\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
-	"\x14unschedulable_reason\x18\x02 \x01(\tR\x13unschedulableReason\"'\n" +
+	"\x14unschedulable_reason\x18\x02 \x01(\tR\x13unschedulableReason\x12!\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x03R\vmemoryBytes\x12(\n" +
+	"\x10no_limits_reason\x18\x04 \x01(\tR\x0enoLimitsReason\x120\n" +
+	"\x14no_container_runtime\x18\x05 \x01(\bR\x12noContainerRuntime\"'\n" +
 	"\vHostLeaving\x12\x18\n" +
 	"\astopped\x18\x01 \x01(\bR\astopped\"\x8b\x01\n" +
 	"\n" +

@@ -5194,6 +5194,9 @@ type HostStatus struct {
 	// As in HostCapacity.
 	FreeBytes           int64  `protobuf:"varint,8,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	UnschedulableReason string `protobuf:"bytes,9,opt,name=unschedulable_reason,json=unschedulableReason,proto3" json:"unschedulable_reason,omitempty"`
+	MemoryBytes         int64  `protobuf:"varint,10,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The part of memory_bytes that instances have reserved.
+	ReservedMemoryBytes int64 `protobuf:"varint,11,opt,name=reserved_memory_bytes,json=reservedMemoryBytes,proto3" json:"reserved_memory_bytes,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -5289,6 +5292,20 @@ func (x *HostStatus) GetUnschedulableReason() string {
 		return x.UnschedulableReason
 	}
 	return ""
+}
+
+func (x *HostStatus) GetMemoryBytes() int64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *HostStatus) GetReservedMemoryBytes() int64 {
+	if x != nil {
+		return x.ReservedMemoryBytes
+	}
+	return 0
 }
 
 type GetInfoRequest struct {
@@ -5873,7 +5890,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
-	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xc7\x02\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\x9e\x03\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -5885,7 +5902,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06detail\x18\a \x01(\v2\x16.fairlead.v1.ConditionR\x06detail\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x121\n" +
-	"\x14unschedulable_reason\x18\t \x01(\tR\x13unschedulableReason\"\x10\n" +
+	"\x14unschedulable_reason\x18\t \x01(\tR\x13unschedulableReason\x12!\n" +
+	"\fmemory_bytes\x18\n" +
+	" \x01(\x03R\vmemoryBytes\x122\n" +
+	"\x15reserved_memory_bytes\x18\v \x01(\x03R\x13reservedMemoryBytes\"\x10\n" +
 	"\x0eGetInfoRequest\"\x9a\x02\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +

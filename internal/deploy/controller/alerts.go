@@ -46,11 +46,18 @@ func (c *Controller) Alerts() []alert.Alert {
 }
 
 // ServiceAlerts returns the active alerts of one service.
-func (c *Controller) ServiceAlerts(name string) []alert.Alert {
+func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
 	if message := c.NeedsOperator(name); message != "" {
-		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
+		out = append(out, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}})
 	}
-	return nil
+	if t := c.currentTerm(); t != nil {
+		for _, r := range t.cache.snapshot(name).ActiveRevisions() {
+			if r.Value.Template.Resources.Limited() {
+				out = append(out, service.LimitWarnings(r.Value, t.cluster.clusterState())...)
+			}
+		}
+	}
+	return out
 }
 
 // details holds the machine-readable fields of an alert or step result, such as "host".

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -23,7 +25,8 @@ type cluster struct {
 	verdicts       Verdicts
 	rollbackWindow time.Duration
 
-	termStart time.Time // when this replica became the leader
+	termStart time.Time           // when this replica became the leader
+	placing   *semaphore.Weighted // held while committing a placement that reserves memory
 }
 
 // clusterState returns the current runtime state of the cluster.
@@ -41,6 +44,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 		RetryDue: func(r saga.Record) bool {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
+		Reservations:       sync.OnceValue(c.cache.reservations),
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,
 		StrayDuration:      c.timers.strayFor,

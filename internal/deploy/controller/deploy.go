@@ -84,7 +84,11 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	r.SetText("prepared %s", placementText(placed.Slots))
+	text := "prepared " + placementText(placed.Slots)
+	if warnings := service.LimitWarnings(placed, ds.op.clusterState()); len(warnings) > 0 {
+		text += ". Warning: " + warnings[0].Message
+	}
+	r.SetText("%s", text)
 	if !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving) {
 		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	}

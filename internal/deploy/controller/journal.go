@@ -44,6 +44,11 @@ func (j *journal) Save(ctx context.Context, r saga.Record, expectedVersion uint6
 	if r.State != saga.Running && r.State != saga.Done {
 		staged = append(staged, useReservedSpace{}) // failures must be recorded even when disk space is low
 	}
+	release, err := j.op.cluster.reserveMemory(ctx, j.op.snapshot(), staged)
+	if err != nil {
+		return 0, err
+	}
+	defer release()
 	return j.op.commit(ctx, staged...)
 }
 

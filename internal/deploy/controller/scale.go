@@ -54,6 +54,9 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		if err != nil {
 			return sc.reportPlacementError(ctx, r, err)
 		}
+		if placed.Template.Resources.ReservedMemory() > 0 {
+			w.Reservations().Set(placed, false) // the next revision must not use the same memory
+		}
 		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
 			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
 		}

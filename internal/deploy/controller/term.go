@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -40,7 +42,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	t.writer = &writer{leadership: leadership, cache: t.cache, ids: c.ids}
 	t.cluster = &cluster{
 		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
-		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, termStart: time.Now(),
+		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
 	}
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,

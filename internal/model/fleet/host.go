@@ -48,4 +48,10 @@ type HostState struct {
 	FreeBytes int64
 	// UnschedulableReason is set if the host does not accept new instances.
 	UnschedulableReason string
+	// MemoryBytes is the memory that instances may reserve in total, or zero if unknown.
+	MemoryBytes int64
+	// NoLimitsReason is set if the host cannot enforce resource limits.
+	NoLimitsReason string
+	// NoContainerRuntime is true if the host cannot run container images.
+	NoContainerRuntime bool
 }

@@ -54,6 +54,7 @@ var stringRules = map[string]stringRule{
 	"persist_error":                  singleLine(maxTextBytes),
 	"previous_exit":                  singleLine(maxTextBytes),
 	"reason":                         singleLine(maxTextBytes),
+	"no_limits_reason":               singleLine(maxTextBytes),
 	"unschedulable_reason":           singleLine(maxTextBytes),
 	"error":                          multiLine(maxTextBytes),
 	"last_lines":                     multiLine(maxTextBytes),

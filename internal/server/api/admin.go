@@ -199,9 +199,6 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 		return nil, err
 	}
 	out := &fairleadv1.ListHostsResponse{}
-	for _, h := range known {
-		out.Hosts = append(out.Hosts, hostProto(h, w))
-	}
 	catalogs, err := records.List[service.Catalog](ctx, a.store, service.KindCatalog, "")
 	if err != nil {
 		return nil, err
@@ -209,6 +206,16 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	revisions, err := records.List[service.Revision](ctx, a.store, service.KindRevision, "")
 	if err != nil {
 		return nil, err
+	}
+	reservations := service.Reservations{}
+	for _, r := range revisions {
+		reservations.Set(r, false)
+	}
+	reserved := reservations.ByHost()
+	for _, h := range known {
+		status := hostProto(h, w)
+		status.MemoryBytes, status.ReservedMemoryBytes = w.Hosts[h.Name].MemoryBytes, reserved[h.Name]
+		out.Hosts = append(out.Hosts, status)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))
 	for _, c := range catalogs {

@@ -33,11 +33,12 @@ func (cs *ClusterState) UnschedulableReason(host string) string {
 
 // placementError explains why no host can take an instance. It returns [ErrNoHost], which may be
 // transient, or [ErrNoCapacity] with each host's reason.
-func (cs *ClusterState) placementError() error {
+func (f hostFilter) placementError(slotsByHost map[string]int) error {
+	cs := f.cluster
 	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(cs.Hosts)) {
 		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving {
-			reason = append(reason, fmt.Sprintf("%s: %s", name, cs.UnschedulableReason(name)))
+			reason = append(reason, fmt.Sprintf("%s: %s", name, f.rejection(name, slotsByHost[name])))
 		}
 	}
 	if len(reason) == 0 {
@@ -48,7 +49,7 @@ func (cs *ClusterState) placementError() error {
 
 // CheckCapacity returns an error if no host accepts new instances.
 func (cs *ClusterState) CheckCapacity() error {
-	_, err := pickHostForNewSlot(nil, cs)
+	_, err := hostFilter{cluster: cs}.pick(nil)
 	return err
 }
 

@@ -15,12 +15,14 @@ import (
 // ErrNoHost indicates that placement failed because no host is connected.
 var ErrNoHost = errors.New("no host is connected")
 
-// Grow returns the revision with instances added until it has n. Existing ones do not move. It
-// prefers healthy hosts, then spreads across zones and hosts, and breaks ties by load and name.
+// Grow returns the revision with instances added until it has n. Existing ones do not move. Among
+// the hosts with enough memory, it prefers healthy ones, then spreads across zones and hosts, and
+// breaks ties by load and name.
 func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
+	hosts := newHostFilter(r, cs)
 	for len(r.Slots) < n {
-		h, err := pickHostForNewSlot(r.Slots, cs)
+		h, err := hosts.pick(r.Slots)
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
@@ -117,15 +119,17 @@ func (r Revision) EvictLost(cs *ClusterState) Revision {
 	return r
 }
 
-func pickHostForNewSlot(existingSlots []Slot, cs *ClusterState) (fleet.Host, error) {
+// pick returns the best host for one more instance.
+func (f hostFilter) pick(existingSlots []Slot) (fleet.Host, error) {
+	cs := f.cluster
 	zones, hosts := countSlots(existingSlots)
 	var best *fleet.HostState
 	for _, h := range cs.Hosts {
-		if !h.Reachable() || cs.UnschedulableReason(h.Name) != "" {
+		if !h.Reachable() || f.rejection(h.Name, hosts[h.Name]) != "" {
 			continue
 		}
 		if best == nil || cmp.Or(
-			cmp.Compare(cs.healthPenalty(h.Name), cs.healthPenalty(best.Name)),
+			cmp.Compare(f.penalty(h.Name), f.penalty(best.Name)),
 			cmp.Compare(zones[h.Zone], zones[best.Zone]),
 			cmp.Compare(hosts[h.Name], hosts[best.Name]),
 			cmp.Compare(cs.Load[h.Name], cs.Load[best.Name]),
@@ -134,17 +138,9 @@ func pickHostForNewSlot(existingSlots []Slot, cs *ClusterState) (fleet.Host, err
 		}
 	}
 	if best == nil {
-		return fleet.Host{}, cs.placementError()
+		return fleet.Host{}, f.placementError(hosts)
 	}
 	return best.Host, nil
-}
-
-// healthPenalty returns 1 for an unhealthy host and 0 otherwise, so healthy hosts sort first.
-func (cs *ClusterState) healthPenalty(host string) int {
-	if cs.UnhealthyReason == nil || cs.UnhealthyReason(host) == "" {
-		return 0
-	}
-	return 1
 }
 
 // countSlots returns the number of slots per zone and per host.
@@ -190,7 +186,7 @@ func (r Revision) SlotsToRebalance(cs *ClusterState) []Slot {
 	for range r.Slots {
 		shrunk := r.Shrink(len(r.Slots) - 1)
 		from := shrunk.Leaving[len(shrunk.Leaving)-1]
-		to, err := pickHostForNewSlot(shrunk.Slots, cs)
+		to, err := newHostFilter(r, cs).pick(shrunk.Slots)
 		if err != nil || !r.improvesSpread(from, to) {
 			break
 		}
@@ -219,7 +215,7 @@ func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
 	_, hosts := countSlots(r.Slots)
 	rest := r
 	rest.Slots = r.slotsExcept(moves[:1])
-	to, err := pickHostForNewSlot(rest.Slots, cs)
+	to, err := newHostFilter(r, cs).pick(rest.Slots)
 	if err != nil {
 		return nil
 	}

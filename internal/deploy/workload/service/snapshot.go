@@ -69,6 +69,8 @@ type ClusterState struct {
 	Draining map[string]bool
 	// Load is the number of processes on each host.
 	Load map[string]int
+	// Reservations returns the memory reserved on hosts, the same map at each call. It may be nil.
+	Reservations func() Reservations
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.

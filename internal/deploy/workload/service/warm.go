@@ -6,10 +6,13 @@ import (
 	"slices"
 )
 
-// planExpireWarm plans to release the warm revision once its time is up. The warm revision is the
-// previous one, which is kept running for a fast rollback.
+// planExpireWarm plans to release the warm revision once its time is up or its memory is needed.
+// The warm revision is the previous one, which is kept running for a fast rollback.
 func (p planner) planExpireWarm() Work {
 	c := p.snapshot.Catalog.Value
+	if c.Warm != "" && onOvercommittedHost(p.snapshot.Revision(c.Warm).Value, p.cluster) {
+		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "other instances need the memory of " + c.Warm}
+	}
 	if c.Warm == "" || !p.cluster.WarmExpired(c.Warm) {
 		return Work{}
 	}

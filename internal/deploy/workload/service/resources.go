@@ -1,0 +1,180 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// Bounds of resource limits.
+const (
+	minMemoryBytes = 4 << 20
+	maxMemoryBytes = 64 << 40
+	maxMilliCPU    = 4096 * 1000
+	maxProcesses   = 4 << 20 // the kernel's limit
+)
+
+// Limited reports whether any limit is set.
+func (r Resources) Limited() bool { return r.MemoryBytes > 0 || r.MilliCPU > 0 || r.MaxProcesses > 0 }
+
+// ReservedMemory returns the bytes that each instance reserves on its host.
+func (r Resources) ReservedMemory() int64 { return cmp.Or(r.MemoryRequestBytes, r.MemoryBytes) }
+
+func (r Resources) validate() error {
+	switch {
+	case r.MemoryBytes != 0 && (r.MemoryBytes < minMemoryBytes || r.MemoryBytes > maxMemoryBytes):
+		return naming.Invalidf("use a size with a unit, such as 512Mi or 2Gi",
+			"invalid memory limit of %d bytes: must be between 4Mi and 64Ti", r.MemoryBytes)
+	case r.MemoryRequestBytes < 0 || r.MemoryRequestBytes > cmp.Or(r.MemoryBytes, maxMemoryBytes):
+		return naming.Invalidf("lower the request or raise the limit",
+			"invalid memory request %s: must be positive and at most the limit", FormatMemory(r.MemoryRequestBytes))
+	case r.MilliCPU < 0 || r.MilliCPU > maxMilliCPU:
+		return naming.Invalidf("use a number of cores, such as 2 or 500m", "invalid CPU limit %dm", r.MilliCPU)
+	case r.MaxProcesses < 0 || r.MaxProcesses > maxProcesses:
+		return naming.Invalidf("", "invalid process limit %d: must be between 1 and %d", r.MaxProcesses, maxProcesses)
+	}
+	return nil
+}
+
+// FormatMemory formats a number of bytes as whole mebibytes, such as "512Mi".
+func FormatMemory(bytes int64) string { return fmt.Sprintf("%dMi", bytes>>20) }
+
+// Reservation is the memory that one revision's instances hold on their hosts.
+type Reservation struct {
+	Service      string
+	Slots        []Slot
+	BytesPerSlot int64
+	// Preemptible is set if the revision neither has traffic nor is about to get it. It then does not
+	// block placement, and is stopped if its memory is needed.
+	Preemptible bool
+}
+
+// Reservations holds the cluster's memory reservations, keyed by revision name.
+type Reservations map[string]Reservation
+
+// Set records r's current placement.
+func (rs Reservations) Set(r Revision, preemptible bool) {
+	if bytes := r.Template.Resources.ReservedMemory(); bytes > 0 {
+		rs[r.Name] = Reservation{Service: r.Service, Slots: r.Slots, BytesPerSlot: bytes, Preemptible: preemptible}
+	}
+}
+
+// AddService records the placement of each of a service's revisions.
+func (rs Reservations) AddService(s *Snapshot) {
+	for _, doc := range s.Revisions {
+		if r := doc.Value; len(r.Slots) > 0 {
+			needed := r.State == RevisionPending || s.Catalog.Value.Referenced(r.Name) || s.Desired.Value.TargetsRevision(r.Name)
+			rs.Set(r, !needed)
+		}
+	}
+}
+
+// ByHost returns the reserved bytes on each host, including preemptible reservations.
+func (rs Reservations) ByHost() map[string]int64 {
+	bytes := map[string]int64{}
+	for _, res := range rs {
+		res.addTo(bytes)
+	}
+	return bytes
+}
+
+func (res Reservation) addTo(bytesByHost map[string]int64) {
+	for _, s := range res.Slots {
+		bytesByHost[s.Host] += res.BytesPerSlot
+	}
+}
+
+// hostFilter decides which hosts can run instances of one revision.
+type hostFilter struct {
+	cluster  *ClusterState
+	template Template
+	reserved map[string]int64 // bytes that other revisions need, by host
+}
+
+func newHostFilter(r Revision, cs *ClusterState) hostFilter {
+	f := hostFilter{cluster: cs, template: r.Template, reserved: map[string]int64{}}
+	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
+		return f
+	}
+	for name, res := range cs.Reservations() {
+		stopsFirst := r.Exclusive() && res.Service == r.Service
+		if name != r.Name && !res.Preemptible && !stopsFirst {
+			res.addTo(f.reserved)
+		}
+	}
+	return f
+}
+
+// rejection returns why a host that has n of the revision's instances cannot take another, or "".
+func (f hostFilter) rejection(host string, n int) string {
+	return cmp.Or(f.cluster.UnschedulableReason(host), f.memoryShortage(host, n))
+}
+
+func (f hostFilter) memoryShortage(host string, n int) string {
+	need, total := f.template.Resources.ReservedMemory(), f.cluster.Hosts[host].MemoryBytes
+	free := total - f.reserved[host] - int64(n)*need
+	if need == 0 || total == 0 || free >= need {
+		return ""
+	}
+	return fmt.Sprintf("insufficient memory: the next instance needs %s, and %s of %s is unreserved",
+		FormatMemory(need), FormatMemory(max(free, 0)), FormatMemory(total))
+}
+
+// penalty ranks hosts for placement; the lowest is preferred. A host without a container runtime is
+// the last resort rather than rejected, so that the deploy fails with that host's own explanation.
+func (f hostFilter) penalty(host string) int {
+	switch h := f.cluster.Hosts[host]; {
+	case f.template.IsContainer() && h.NoContainerRuntime:
+		return 3
+	case f.template.Resources.Limited() && h.NoLimitsReason != "":
+		return 2
+	case f.cluster.UnhealthyReason != nil && f.cluster.UnhealthyReason(host) != "":
+		return 1
+	}
+	return 0
+}
+
+// FitsInMemory reports whether each host on which placed has more instances than before still has
+// enough memory for them. Another service may have taken it since the hosts were chosen.
+func FitsInMemory(before, placed Revision, cs *ClusterState) bool {
+	f := newHostFilter(placed, cs)
+	_, previous := countSlots(before.Slots)
+	_, current := countSlots(placed.Slots)
+	for host, n := range current {
+		if n > previous[host] && f.memoryShortage(host, n-1) != "" {
+			return false
+		}
+	}
+	return true
+}
+
+// onOvercommittedHost reports whether r reserves memory on a host whose reservations exceed its memory.
+func onOvercommittedHost(r Revision, cs *ClusterState) bool {
+	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
+		return false
+	}
+	reserved := cs.Reservations().ByHost()
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool {
+		total := cs.Hosts[s.Host].MemoryBytes
+		return total > 0 && reserved[s.Host] > total
+	})
+}
+
+// LimitWarnings returns a warning for each host that runs r without enforcing its resource limits.
+func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
+	if !r.Template.Resources.Limited() {
+		return nil
+	}
+	warned := map[string]bool{}
+	for _, s := range r.Slots {
+		if cause := cs.Hosts[s.Host].NoLimitsReason; cause != "" && !warned[s.Host] {
+			warned[s.Host] = true
+			out.Add("LimitsNotEnforced", "The resource limits of {revision} are not enforced on host {host}: {cause}. "+
+				"Run the host as root, or in a delegated cgroup v2 subtree.", r.Name, s.Host, cause)
+		}
+	}
+	return out
+}
