@@ -10,6 +10,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -482,8 +483,10 @@ type InstanceReport struct {
 	Detail            string               `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
 	LastLines         []string             `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
 	ExitStatus        string               `protobuf:"bytes,13,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
-	Adopted           bool                 `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"` // Taken over from an earlier host process.
-	RevisionUid       string               `protobuf:"bytes,15,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	// Set if the instance was killed because it outlasted its grace period.
+	GraceExpired bool   `protobuf:"varint,30,opt,name=grace_expired,json=graceExpired,proto3" json:"grace_expired,omitempty"`
+	Adopted      bool   `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"` // Taken over from an earlier host process.
+	RevisionUid  string `protobuf:"bytes,15,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	// The exit status and last log line of the slot's previous process. Empty if there was none or it
 	// was stopped deliberately.
 	PreviousExit    string                     `protobuf:"bytes,16,opt,name=previous_exit,json=previousExit,proto3" json:"previous_exit,omitempty"`
@@ -617,6 +620,13 @@ func (x *InstanceReport) GetExitStatus() string {
 		return x.ExitStatus
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetGraceExpired() bool {
+	if x != nil {
+		return x.GraceExpired
+	}
+	return false
 }
 
 func (x *InstanceReport) GetAdopted() bool {
@@ -1760,7 +1770,11 @@ type LogRequest struct {
 	// Only this revision; empty means all.
 	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	// UIDs of the revisions whose retained logs are included.
-	Retained      []string `protobuf:"bytes,8,rep,name=retained,proto3" json:"retained,omitempty"`
+	Retained []string `protobuf:"bytes,8,rep,name=retained,proto3" json:"retained,omitempty"`
+	// Only lines written at or after this time.
+	Since *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
+	// Read the log of the failed process that each instance replaced.
+	Previous      bool `protobuf:"varint,10,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1851,11 +1865,27 @@ func (x *LogRequest) GetRetained() []string {
 	return nil
 }
 
+func (x *LogRequest) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *LogRequest) GetPrevious() bool {
+	if x != nil {
+		return x.Previous
+	}
+	return false
+}
+
 type SendLogRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lines         []*LogLine             `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
-	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lines []*LogLine             `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
+	Error string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// Set once all lines that existed at the time of the request have been sent.
+	CaughtUp      bool `protobuf:"varint,4,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1911,13 +1941,21 @@ func (x *SendLogRequest) GetError() string {
 	return ""
 }
 
+func (x *SendLogRequest) GetCaughtUp() bool {
+	if x != nil {
+		return x.CaughtUp
+	}
+	return false
+}
+
 type LogLine struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Text     []byte                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	// The token from the slot's AssignCommand.
-	AssignmentToken string `protobuf:"bytes,4,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	AssignmentToken string                 `protobuf:"bytes,4,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	Time            *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1978,6 +2016,13 @@ func (x *LogLine) GetAssignmentToken() string {
 		return x.AssignmentToken
 	}
 	return ""
+}
+
+func (x *LogLine) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
 }
 
 type SendLogResponse struct {
@@ -2214,7 +2259,7 @@ var File_fairlead_v1_host_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\xa5\x02\n" +
+	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x02\n" +
 	"\rAttachRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.fairlead.v1.HostHelloH\x00R\x05hello\x121\n" +
 	"\x06report\x18\x02 \x01(\v2\x17.fairlead.v1.HostReportH\x00R\x06report\x124\n" +
@@ -2247,7 +2292,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xbc\x05\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xe1\x05\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2264,7 +2309,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
 	"last_lines\x18\f \x03(\tR\tlastLines\x12\x1f\n" +
 	"\vexit_status\x18\r \x01(\tR\n" +
-	"exitStatus\x12\x18\n" +
+	"exitStatus\x12#\n" +
+	"\rgrace_expired\x18\x1e \x01(\bR\fgraceExpired\x12\x18\n" +
 	"\aadopted\x18\x0e \x01(\bR\aadopted\x12!\n" +
 	"\frevision_uid\x18\x0f \x01(\tR\vrevisionUid\x12#\n" +
 	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12O\n" +
@@ -2342,7 +2388,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tkeep_logs\x18\x05 \x01(\bR\bkeepLogs\">\n" +
 	"\x0eReleaseCommand\x12\x14\n" +
 	"\x05empty\x18\x01 \x01(\bR\x05empty\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xd9\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xa7\x02\n" +
 	"\n" +
 	"LogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
@@ -2353,16 +2399,21 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06follow\x18\x05 \x01(\bR\x06follow\x12\x16\n" +
 	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x12\x1a\n" +
 	"\brevision\x18\a \x01(\tR\brevision\x12\x1a\n" +
-	"\bretained\x18\b \x03(\tR\bretained\"b\n" +
+	"\bretained\x18\b \x03(\tR\bretained\x120\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
+	"\bprevious\x18\n" +
+	" \x01(\bR\bprevious\"\x7f\n" +
 	"\x0eSendLogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x05lines\x18\x02 \x03(\v2\x14.fairlead.v1.LogLineR\x05lines\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\x80\x01\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1b\n" +
+	"\tcaught_up\x18\x04 \x01(\bR\bcaughtUp\"\xb0\x01\n" +
 	"\aLogLine\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\fR\x04text\x12)\n" +
-	"\x10assignment_token\x18\x04 \x01(\tR\x0fassignmentToken\"\x11\n" +
+	"\x10assignment_token\x18\x04 \x01(\tR\x0fassignmentToken\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x11\n" +
 	"\x0fSendLogResponse\"T\n" +
 	"\x12FetchSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -2430,6 +2481,7 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*Epoch)(nil),                   // 30: fairlead.v1.Epoch
 	(*durationpb.Duration)(nil),     // 31: google.protobuf.Duration
 	(*Template)(nil),                // 32: fairlead.v1.Template
+	(*timestamppb.Timestamp)(nil),   // 33: google.protobuf.Timestamp
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -2463,21 +2515,23 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	32, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
 	31, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	31, // 30: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	23, // 31: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	29, // 32: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 33: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	27, // 34: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	25, // 35: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	22, // 36: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	11, // 37: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	28, // 38: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	26, // 39: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	24, // 40: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	37, // [37:41] is the sub-list for method output_type
-	33, // [33:37] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	33, // 31: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	23, // 32: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	33, // 33: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	29, // 34: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 35: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	27, // 36: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	25, // 37: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	22, // 38: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	11, // 39: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	28, // 40: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	26, // 41: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	24, // 42: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	39, // [39:43] is the sub-list for method output_type
+	35, // [35:39] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }

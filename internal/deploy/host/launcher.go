@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
@@ -126,7 +127,7 @@ func (l *launcher) start(ctx context.Context, inst *instance, user *process.User
 	}
 	spec.Env = l.environment(inst.rec, home, f.Temp)
 	for _, arg := range t.Command {
-		spec.Args = append(spec.Args, expandVars(arg, spec.Env))
+		spec.Args = append(spec.Args, driver.ExpandVars(arg, spec.Env))
 	}
 	if spec.Path, err = l.executablePath(ctx, inst.rec, spec); err != nil {
 		return err

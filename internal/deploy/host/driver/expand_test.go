@@ -1,4 +1,4 @@
-package host
+package driver
 
 import (
 	"strings"
@@ -32,8 +32,8 @@ var expandEnv = map[string]string{"PORT": "20001", "NAME": "hello", "NESTED": "$
 
 func TestExpand_MatchesKubernetes(t *testing.T) {
 	for _, c := range expandCases {
-		if got := expandVars(c.in, expandEnv); got != c.want {
-			t.Errorf("expandVars(%q) = %q, want %q", c.in, got, c.want)
+		if got := ExpandVars(c.in, expandEnv); got != c.want {
+			t.Errorf("ExpandVars(%q) = %q, want %q", c.in, got, c.want)
 		}
 	}
 }
@@ -43,10 +43,10 @@ func FuzzExpand(f *testing.F) {
 		f.Add(c.in)
 	}
 	f.Fuzz(func(t *testing.T, inst string) {
-		if got := expandVars(inst, nil); !strings.Contains(inst, "$$") && got != inst {
-			t.Errorf("expandVars(%q) = %q without any variable", inst, got)
+		if got := ExpandVars(inst, nil); !strings.Contains(inst, "$$") && got != inst {
+			t.Errorf("ExpandVars(%q) = %q without any variable", inst, got)
 		}
-		if got := expandVars(strings.ReplaceAll(inst, "$", "$$"), expandEnv); got != inst {
+		if got := ExpandVars(strings.ReplaceAll(inst, "$", "$$"), expandEnv); got != inst {
 			t.Errorf("escaped %q came back as %q", inst, got)
 		}
 	})

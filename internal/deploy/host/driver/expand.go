@@ -1,10 +1,10 @@
-package host
+package driver
 
 import "strings"
 
-// expandVars replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
+// ExpandVars replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
 // unknown variables are left unchanged, and $$ is a literal $.
-func expandVars(s string, env map[string]string) string {
+func ExpandVars(s string, env map[string]string) string {
 	var out strings.Builder
 	for i := 0; i < len(s); i++ {
 		if s[i] != '$' || i+1 == len(s) {

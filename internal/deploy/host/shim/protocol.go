@@ -1,0 +1,119 @@
+// Package shim implements the small process that supervises one instance and outlives the host. It
+// starts the workload, writes its log, reaps and finally kills its descendants, and records its exit.
+// Package process is its client.
+//
+// Any program that imports this package becomes a shim when it is run under the name [Name]. That
+// happens during package initialization, which Go orders by dependencies and then by import path. To
+// run before the program's large packages allocate memory, this package imports only basic parts of
+// the standard library.
+//
+// A shim inherits a listening Unix socket. Each connection carries one [Request] and its replies, as
+// JSON. The first connection instead carries the [Spec], and is then answered like [OpWatch].
+package shim
+
+import (
+	"syscall"
+	"time"
+)
+
+// Name is the shim's argv[0].
+const Name = "fairlead-shim"
+
+// MainPID is replaced by the main process's ID in the arguments of the steps that follow it.
+const MainPID = "{main-pid}"
+
+// Spec describes the instance that a shim runs.
+type Spec struct {
+	// Steps run in order. Exactly one has the role [Main]. If one fails, all processes are killed.
+	Steps       []Step
+	GracePeriod time.Duration
+	LogPath     string
+	MaxLogSize  int64  // bytes
+	ExitPath    string // the file that receives the [Exit]
+	Record      []byte // returned in [Status]
+}
+
+// Command describes a process, which runs in a new Unix session.
+type Command struct {
+	Path       string
+	Args       []string // includes argv[0]
+	Env        [][]byte // KEY=VALUE; not strings, which JSON restricts to UTF-8
+	Dir        string
+	Credential *syscall.Credential
+	// Cgroups lists cgroup directories that the process joins before its first instruction.
+	Cgroups []string
+}
+
+// Role is the purpose of a [Step].
+type Role int
+
+const (
+	// Main is the workload. The instance ends when it exits.
+	Main Role = iota
+	// Setup must exit successfully before the next step starts.
+	Setup
+	// Helper runs alongside the workload and is killed after it. If it exits, the instance is killed.
+	Helper
+)
+
+// Step is a command that is part of starting an instance. Its output goes to the instance's log.
+type Step struct {
+	Command
+	Role Role
+	// PIDFile, if set, means that the command exits successfully after writing the ID of a descendant
+	// to this file. Role and Cgroups then apply to that descendant.
+	PIDFile string
+	// AwaitReady delays the next step until the command writes to file descriptor 3.
+	AwaitReady bool
+	// Input, if set, can be read once from a pipe at file descriptor 4.
+	Input []byte
+}
+
+// Op is the operation of a [Request].
+type Op string
+
+// Operations. A shim may be older than its host, so their meaning must not change.
+const (
+	OpWatch     Op = "watch"     // replies with a Status, and later with an Exit
+	OpTerminate Op = "terminate" // starts the grace period; no reply
+	OpKill      Op = "kill"      // no reply
+	OpExec      Op = "exec"      // replies with an ExecResult; disconnecting kills the command
+)
+
+// Request is a message from the host.
+type Request struct {
+	Op      Op
+	Command Command `json:",omitzero"` // for OpExec
+}
+
+// Status describes a running instance, or why it could not start.
+type Status struct {
+	ShimPID, PID int
+	Helpers      []int   // process IDs
+	Main         Command // the command of the main step
+	Record       []byte
+	Failure      *Failure
+}
+
+// Failure is an error in a reply.
+type Failure struct {
+	Message string
+	// BadCommand is set if the command is at fault, rather than the machine.
+	BadCommand bool
+}
+
+func (f *Failure) Error() string { return f.Message }
+
+// Exit describes how an instance ended.
+type Exit struct {
+	Status       syscall.WaitStatus // of the main process
+	GraceExpired bool
+	Detail       string // optional explanation, for display
+}
+
+// ExecResult is the reply to [OpExec].
+type ExecResult struct {
+	Status  syscall.WaitStatus
+	Output  []byte
+	Failure *Failure
+}
