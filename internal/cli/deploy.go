@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,34 +23,31 @@ import (
 
 type deployCmd struct {
 	Name    string   `arg:"" noun:"service" help:"Name of the service. Must be a DNS label."`
-	Command []string `arg:"" optional:"" help:"Command and arguments, after --. A command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
+	Command []string `arg:"" optional:"" help:"Command and arguments, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
-	Instances      *int32         `name:"instances" placeholder:"N" help:"Number of instances. Default: 1."`
-	Env            []string       `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
-	Dir            *string        `name:"dir" placeholder:"DIR" help:"Working directory on the host (not uploaded). Default: an empty directory per instance."`
-	HostName       []string       `name:"host-name" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
-	ReadyPath      *string        `name:"ready-path" placeholder:"PATH" help:"HTTP path of the readiness check. It must return 2xx or 3xx."`
-	User           *string        `name:"user" placeholder:"USER" help:"User that the instances run as."`
-	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
-	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response. Default: 60s."`
-	Drain          *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish after traffic moves to another revision. Default: 30s."`
-	ReadyTimeout   *time.Duration `name:"ready-timeout" placeholder:"D" help:"Maximum time for the new revision to become ready. Default: 60s."`
-	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
-	Handover       *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
-	NoTraffic      bool           `name:"no-traffic" help:"Deploy the revision without sending traffic to it."`
-	Tag            string         `name:"tag" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
-	Force          bool           `name:"force" help:"Create a new revision even if nothing has changed."`
-	waitFlags
+	Program     programFlags     `embed:"" group:"Program"`
+	Environment environmentFlags `embed:"" group:"Environment"`
+
+	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Number of instances. Default: 1."`
+	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
+	Visibility *string  `name:"visibility" group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to hide the service from the gateways' public listeners. Default: public."`
+	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
+
+	Requests    requestFlags     `embed:"" group:"Requests"`
+	Limits      limitFlags       `embed:"" group:"Limits"`
+	Probes      probeFlags       `embed:"" group:"Probes"`
+	Replacement replacementFlags `embed:"" group:"Rollout"`
+
+	NoTraffic bool   `name:"no-traffic" group:"Rollout" help:"Deploy the revision without sending traffic to it."`
+	Tag       string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
+	Force     bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
+	waitFlags `group:"Rollout"`
 }
 
-// Run uploads the executable, submits the deploy and waits for the rollout. The deploy is rejected if
+// Run uploads the program, submits the deploy and waits for the rollout. The deploy is rejected if
 // someone else has changed the service since Run read its settings.
 func (cmd *deployCmd) Run(c *invocation) error {
 	if err := cmd.checkFlags(c); err != nil {
-		return err
-	}
-	file, err := localArtifact(cmd.Command)
-	if err != nil {
 		return err
 	}
 	cl, err := c.dial()
@@ -61,7 +60,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	req, err := cmd.buildRequest(base, file)
+	req, file, err := cmd.buildRequest(base, "")
 	if err != nil {
 		return err
 	}
@@ -107,16 +106,16 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if cmd.Instances != nil && *cmd.Instances < 1 {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
-	if cmd.Dir != nil && *cmd.Dir != "" && !filepath.IsAbs(*cmd.Dir) {
+	if cmd.Program.Dir != nil && *cmd.Program.Dir != "" && !filepath.IsAbs(*cmd.Program.Dir) {
 		// A relative path refers to this machine, so it must exist here.
-		abs, err := filepath.Abs(*cmd.Dir)
+		abs, err := filepath.Abs(*cmd.Program.Dir)
 		if err != nil {
-			return fmt.Errorf("cannot resolve directory %s: %w", *cmd.Dir, err)
+			return fmt.Errorf("cannot resolve directory %s: %w", *cmd.Program.Dir, err)
 		}
 		if info, err := os.Stat(abs); err != nil || !info.IsDir() {
-			return errcode.New(errcode.Invalid, "for a directory that exists only on the hosts, use an absolute path", "directory %s does not exist on this machine", *cmd.Dir)
+			return errcode.New(errcode.Invalid, "for a directory that exists only on the hosts, use an absolute path", "directory %s does not exist on this machine", *cmd.Program.Dir)
 		}
-		*cmd.Dir = abs
+		*cmd.Program.Dir = abs
 	}
 	return nil
 }
@@ -138,47 +137,51 @@ func (inv *invocation) baseSettings(cl *client, name string, notice io.Writer) (
 	return resp.Msg.GetService(), nil
 }
 
-// buildRequest builds the deploy request by applying the flags to the settings in base. base is nil for a
-// new service. executable is nil if there is nothing to upload.
-func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, executable *artifact) (*fairleadv1.DeployRequest, error) {
-	flags := service.DeployFlags{
-		Command: cmd.Command, Env: cmd.Env, Dir: cmd.Dir, HostNames: cmd.HostName, ReadyPath: cmd.ReadyPath, User: cmd.User,
-		Concurrency: cmd.Concurrency, RequestTimeout: cmd.RequestTimeout, Drain: cmd.Drain, ReadyTimeout: cmd.ReadyTimeout,
+// buildRequest applies the flags to base, which is nil for a new service. source is the digest of
+// --source. It also returns the executable to upload, if any.
+func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fairleadv1.DeployRequest, *artifact, error) {
+	generation := base.GetGeneration()
+	if base.GetDeleted() {
+		base = nil
 	}
-	if executable != nil {
-		flags.Command = append([]string{filepath.Base(executable.path)}, cmd.Command[1:]...)
-		flags.Artifact = executable.digest
+	t := servicepb.TemplateFromProto(base.GetTemplate())
+	executable, err := cmd.editTemplate(&t, source)
+	if err != nil {
+		return nil, nil, err
 	}
-	t, hosts, err := flags.Merge(toDesired(base))
+	req := &fairleadv1.DeployRequest{
+		Service: cmd.Name, ExpectedGeneration: generation, Template: servicepb.TemplateProto(t),
+		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
+		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
+		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
+	}
+	setIfGiven(&req.Instances, cmd.Instances)
+	if cmd.HostName != nil {
+		req.HostNames = nonEmpty(cmd.HostName)
+	}
+	if cmd.Visibility != nil {
+		req.ClusterLocal = *cmd.Visibility != "public"
+	}
+	maps.Copy(req.Labels, base.GetLabels())
+	return req, executable, editMap(req.Labels, "--label", cmd.Label)
+}
+
+// editTemplate applies the flags to t and validates it. It returns the executable to upload, if any.
+func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executable *artifact, err error) {
+	t.Metadata.Name = "" // a name belongs to one revision
+	cmd.Requests.apply(t)
+	cmd.Replacement.apply(t)
+	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))
 	if err != nil {
 		return nil, err
 	}
-	if cmd.RequestGroup != nil {
-		t.Group = *cmd.RequestGroup
+	if !t.IsContainer() && t.Source == "" {
+		if executable, err = localArtifact(cmd.Command); err != nil {
+			return nil, err
+		}
 	}
-	if cmd.Handover != nil {
-		t.Handover = *cmd.Handover
+	if executable != nil {
+		t.Command[0], t.Artifact = filepath.Base(executable.path), executable.digest
 	}
-	if err := t.Validate(); err != nil {
-		return nil, err
-	}
-	req := &fairleadv1.DeployRequest{
-		Service: cmd.Name, ExpectedGeneration: base.GetGeneration(), Template: servicepb.TemplateProto(t), HostNames: hosts,
-		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
-	}
-	if cmd.Instances != nil {
-		req.Instances = *cmd.Instances
-	}
-	return req, nil
-}
-
-// toDesired converts an API service to a service.Desired, with only the fields that deploy needs.
-func toDesired(s *fairleadv1.Service) *service.Desired {
-	if s == nil {
-		return nil
-	}
-	return &service.Desired{
-		Service: s.GetService(), Generation: s.GetGeneration(), Deleted: s.GetDeleted(), HostNames: s.GetHostNames(),
-		Template: servicepb.TemplateFromProto(s.GetTemplate()),
-	}
+	return executable, t.Validate()
 }

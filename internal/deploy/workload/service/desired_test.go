@@ -2,7 +2,6 @@ package service
 
 import (
 	"errors"
-	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -119,54 +118,8 @@ func TestTemplate_Validation(t *testing.T) {
 	}
 }
 
-func TestMerge_PreservesUnsetFlags(t *testing.T) {
-	base := &Desired{Service: "hello", Template: Template{
-		Command: []string{"./hello"}, Artifact: "sha256:aa", Env: map[string]string{"A": "1", "B": "2"},
-		Dir: "/srv", Probes: Probes{Readiness: fleet.HTTPProbe("/ok")}, Concurrency: 7, Drain: time.Second,
-	}, HostNames: []string{"a.example"}}
-	port := 9
-	got, hosts, err := DeployFlags{Env: []string{"A=9", "B-", "C=x=y", "D="}, Concurrency: &port}.Merge(base)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := base.Template
-	want.Env, want.Concurrency = map[string]string{"A": "9", "C": "x=y", "D": ""}, 9
-	if d := cmp.Diff(want, got); d != "" {
-		t.Error(d)
-	}
-	if !reflect.DeepEqual(hosts, base.HostNames) {
-		t.Errorf("host names became %v", hosts)
-	}
-	if base.Template.Env["A"] != "1" {
-		t.Error("Merge modified its argument")
-	}
-}
-
-func TestMerge_CommandClearsArtifact(t *testing.T) {
-	base := &Desired{Template: Template{Command: []string{"./hello"}, Artifact: "sha256:aa"}}
-	got, _, err := DeployFlags{Command: []string{"python3"}}.Merge(base)
-	if err != nil || got.Artifact != "" || got.Command[0] != "python3" {
-		t.Errorf("got %+v, %v", got, err)
-	}
-}
-
-func TestMerge_ReplacesHostNames(t *testing.T) {
-	base := &Desired{HostNames: []string{"a.example"}}
-	_, hosts, _ := DeployFlags{HostNames: []string{"b.example"}}.Merge(base)
-	if !reflect.DeepEqual(hosts, []string{"b.example"}) {
-		t.Errorf("got %v", hosts)
-	}
-	if _, hosts, _ = (DeployFlags{HostNames: []string{""}}).Merge(base); len(hosts) != 0 {
-		t.Errorf("an empty name left %v", hosts)
-	}
-}
-
 func TestDeploy_IgnoresDeletedServiceSettings(t *testing.T) {
 	base := &Desired{Service: "hello", Generation: 4, Deleted: true, Instances: 5, RestartGeneration: 2, Template: validTemplate(), Traffic: []Target{{Revision: "hello-00001", Percent: 100}}}
-	tmpl, _, err := DeployFlags{}.Merge(base)
-	if err != nil || len(tmpl.Command) != 0 {
-		t.Fatalf("merged %+v, %v", tmpl, err)
-	}
 	next, err := Deploy(base, "hello", DeployEdit{Template: validTemplate()}, Catalog{}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -174,14 +127,6 @@ func TestDeploy_IgnoresDeletedServiceSettings(t *testing.T) {
 	want := Desired{Service: "hello", Generation: 5, Instances: 1, RestartGeneration: 2, Template: validTemplate()}
 	if d := cmp.Diff(want, next); d != "" {
 		t.Error(d)
-	}
-}
-
-func TestMerge_RejectsInvalidEnv(t *testing.T) {
-	for _, e := range []string{"A", "1=2", "=x", "PORT=1"} {
-		if _, _, err := (DeployFlags{Env: []string{e}}).Merge(nil); err == nil {
-			t.Errorf("--env %q was accepted", e)
-		}
 	}
 }
 

@@ -1,0 +1,245 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/joho/godotenv"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// The flags of `fairlead deploy` come in groups. Each group's apply method edits the inherited
+// template, in which a flag that was omitted, and is therefore nil, changes nothing.
+
+func setIfGiven[T any](setting, flag *T) {
+	if flag != nil {
+		*setting = *flag
+	}
+}
+
+func parseIfGiven[T any](setting *T, name string, flag *string, parse func(string) (T, error)) (err error) {
+	if flag == nil {
+		return nil
+	}
+	if *setting, err = parse(*flag); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+type programFlags struct {
+	Source     *string `name:"source" placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
+	Image      *string `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. An empty value removes it."`
+	Entrypoint *string `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
+	Port       *int    `name:"port" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
+	PullSecret *string `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
+	Dir        *string `name:"dir" placeholder:"DIR" help:"Working directory on the host or in the container. Default: the source directory, the image's directory, or an empty one."`
+	User       *string `name:"user" placeholder:"USER" help:"User that the instances run as."`
+}
+
+// apply sets what t runs. words are the arguments after --, and source is the digest of --source.
+func (f programFlags) apply(t *service.Template, words []string, source string) error {
+	if err := f.selectProgram(t, source); err != nil {
+		return err
+	}
+	setIfGiven(&t.Dir, f.Dir)
+	setIfGiven(&t.User, f.User)
+	if !t.IsContainer() {
+		if f.Entrypoint != nil || f.Port != nil || f.PullSecret != nil {
+			return naming.Invalidf("other programs must listen on $PORT", "--entrypoint, --port and --pull-secret need --image")
+		}
+		if len(words) > 0 {
+			t.Command, t.Artifact = slices.Clone(words), ""
+		}
+		return nil
+	}
+	setIfGiven(&t.Container.Port, f.Port)
+	setIfGiven(&t.Container.PullSecret, f.PullSecret)
+	if f.Entrypoint != nil {
+		t.Command, t.Container.Args = nonEmpty([]string{*f.Entrypoint}), nil
+	}
+	if len(words) > 0 {
+		t.Container.Args = words
+	}
+	return nil
+}
+
+// selectProgram applies --image and --source, and clears the settings that only made sense for the
+// previous kind of program.
+func (f programFlags) selectProgram(t *service.Template, source string) error {
+	image := t.Container.Image
+	if source != "" {
+		image = ""
+	}
+	setIfGiven(&image, f.Image)
+	if image != "" && source != "" {
+		return naming.Invalidf("choose one", "cannot use both --image and --source")
+	}
+	if (image != "") != t.IsContainer() {
+		t.Command, t.Artifact, t.Source, t.Container = nil, "", "", service.Container{}
+		t.Dir, t.User = "", ""
+	}
+	if f.Image != nil {
+		t.Container.Image, t.Container.Digest = image, ""
+	}
+	if f.Source == nil {
+		return nil
+	}
+	if (source != "") != (t.Source != "") {
+		if t.Artifact != "" || source == "" {
+			t.Command = nil // it named a file that the new revision lacks
+		}
+		t.Artifact, t.Dir = "", ""
+	}
+	t.Source = source
+	return nil
+}
+
+func nonEmpty(list []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return s == "" })
+}
+
+type environmentFlags struct {
+	Env     []string `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
+	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file. --env takes precedence. May be repeated."`
+	Secret  []string `name:"secret" sep:"none" placeholder:"ENV|PATH=SECRET" help:"Deliver the secret NAME[/KEY][:VERSION] as a variable, or as a file if the target contains a slash; ENV- or PATH- removes it. May be repeated."`
+}
+
+func (f environmentFlags) apply(t *service.Template) error {
+	env := map[string]string{}
+	maps.Copy(env, t.Env)
+	for _, file := range f.EnvFile {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return naming.Invalidf("", "cannot read --env-file: %v", err)
+		}
+		values, err := godotenv.UnmarshalBytes(text)
+		if err != nil { // the error quotes the file, which may hold passwords
+			return naming.Invalidf("write one NAME=VALUE on each line, and close all quotes", "cannot parse %s", file)
+		}
+		delete(values, "PORT") // usual in such files, but chosen by the host
+		maps.Copy(env, values)
+	}
+	if err := editMap(env, "--env", f.Env); err != nil {
+		return err
+	}
+	t.Env = env
+	t.Secrets = slices.DeleteFunc(t.Secrets, func(s service.SecretRef) bool {
+		_, replaced := env[s.Env]
+		return replaced && !s.AllKeys
+	})
+	for _, flag := range f.Secret {
+		if err := editSecrets(t, flag); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// editMap applies edits of the forms K=V and K- to m.
+func editMap(m map[string]string, flag string, edits []string) error {
+	for _, edit := range edits {
+		key, value, assigned := strings.Cut(edit, "=")
+		switch {
+		case key == "":
+			return naming.Invalidf("use NAME="+value, "invalid %s value %q: the name is empty", flag, edit)
+		case assigned:
+			m[key] = value
+		case strings.HasSuffix(key, "-"):
+			delete(m, strings.TrimSuffix(key, "-"))
+		default:
+			return naming.Invalidf("use "+key+"=VALUE to set it, or "+key+"- to remove it", "invalid %s value %q", flag, edit)
+		}
+	}
+	return nil
+}
+
+var secretFlagSyntax = regexp.MustCompile(`^([^=]+)(?:-|=([^/:]+)(?:/([^/:]+))?(?::(?:latest|([1-9][0-9]{0,8})))?)$`)
+
+// editSecrets applies one --secret flag. A replaced reference keeps its position, so that repeating
+// a flag creates no revision.
+func editSecrets(t *service.Template, flag string) error {
+	m := secretFlagSyntax.FindStringSubmatch(flag)
+	if m == nil {
+		target, _, _ := strings.Cut(flag, "=") // the rest may be a secret value, given by mistake
+		return naming.Invalidf("use ENV=NAME[/KEY][:VERSION] or PATH=NAME[/KEY][:VERSION], or ENV- to remove it",
+			"invalid --secret value for %q", target)
+	}
+	target, ref := m[1], service.SecretRef{Name: m[2], Key: m[3]}
+	sameTarget := func(s service.SecretRef) bool { return cmp.Or(s.Path, s.Env) == target }
+	if ref.Name == "" {
+		t.Secrets = slices.DeleteFunc(t.Secrets, sameTarget)
+		return nil
+	}
+	ref.Version, _ = strconv.Atoi(m[4]) // zero for the latest
+	if strings.Contains(target, "/") {
+		ref.Path = target
+	} else {
+		ref.Env = target
+		delete(t.Env, target)
+	}
+	if i := slices.IndexFunc(t.Secrets, sameTarget); i >= 0 {
+		t.Secrets[i] = ref
+	} else {
+		t.Secrets = append(t.Secrets, ref)
+	}
+	return nil
+}
+
+type limitFlags struct {
+	Memory       *string `name:"memory" placeholder:"SIZE" help:"Memory limit per instance, such as 512Mi; 0 removes it."`
+	CPU          *string `name:"cpu" placeholder:"CORES" help:"CPU limit per instance, such as 1 or 500m; 0 removes it."`
+	MaxProcesses *int64  `name:"max-processes" placeholder:"N" help:"Limit on processes and threads per instance; 0 removes it."`
+}
+
+func (f limitFlags) apply(t *service.Template) error {
+	r := &t.Resources
+	setIfGiven(&r.MaxProcesses, f.MaxProcesses)
+	err := cmp.Or(
+		parseIfGiven(&r.MemoryBytes, "--memory", f.Memory, manifest.ParseMemory),
+		parseIfGiven(&r.MilliCPU, "--cpu", f.CPU, manifest.ParseCPU),
+	)
+	if r.MemoryBytes > 0 {
+		r.MemoryRequestBytes = min(r.MemoryRequestBytes, r.MemoryBytes)
+	}
+	return err
+}
+
+type requestFlags struct {
+	Protocol       *view.Protocol `name:"protocol" placeholder:"PROTOCOL" help:"Protocol that the instances serve: http, http2 (without TLS), grpc or tcp. Default: http."`
+	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
+	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response. Default: 60s."`
+	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
+}
+
+func (f requestFlags) apply(t *service.Template) {
+	setIfGiven(&t.Protocol, f.Protocol)
+	setIfGiven(&t.Concurrency, f.Concurrency)
+	setIfGiven(&t.RequestTimeout, f.RequestTimeout)
+	setIfGiven(&t.Group, f.RequestGroup)
+}
+
+type replacementFlags struct {
+	ReadyTimeout *time.Duration `name:"ready-timeout" placeholder:"D" help:"Maximum time for the new revision to become ready. Default: 60s."`
+	Drain        *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish after traffic moves to another revision. Default: 30s."`
+	GracePeriod  *time.Duration `name:"grace-period" placeholder:"D" help:"Time from SIGTERM to SIGKILL when an instance stops. Default: 10s."`
+	Handover     *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
+}
+
+func (f replacementFlags) apply(t *service.Template) {
+	setIfGiven(&t.ReadyTimeout, f.ReadyTimeout)
+	setIfGiven(&t.Drain, f.Drain)
+	setIfGiven(&t.GracePeriod, f.GracePeriod)
+	setIfGiven(&t.Handover, f.Handover)
+}
