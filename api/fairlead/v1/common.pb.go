@@ -22,6 +22,56 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Visibility restricts the gateway listeners that serve a route. Unknown values mean hidden.
+type Visibility int32
+
+const (
+	Visibility_VISIBILITY_UNSPECIFIED Visibility = 0 // No restriction.
+	Visibility_VISIBILITY_INTERNAL    Visibility = 1 // Only the internal listener.
+	Visibility_VISIBILITY_HIDDEN      Visibility = 2 // No listener.
+)
+
+// Enum value maps for Visibility.
+var (
+	Visibility_name = map[int32]string{
+		0: "VISIBILITY_UNSPECIFIED",
+		1: "VISIBILITY_INTERNAL",
+		2: "VISIBILITY_HIDDEN",
+	}
+	Visibility_value = map[string]int32{
+		"VISIBILITY_UNSPECIFIED": 0,
+		"VISIBILITY_INTERNAL":    1,
+		"VISIBILITY_HIDDEN":      2,
+	}
+)
+
+func (x Visibility) Enum() *Visibility {
+	p := new(Visibility)
+	*p = x
+	return p
+}
+
+func (x Visibility) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Visibility) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_common_proto_enumTypes[0].Descriptor()
+}
+
+func (Visibility) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_common_proto_enumTypes[0]
+}
+
+func (x Visibility) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Visibility.Descriptor instead.
+func (Visibility) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_common_proto_rawDescGZIP(), []int{0}
+}
+
 // Epoch identifies a leadership term. Every host command and route table carries one. Receivers
 // persist the highest epoch that they have seen and reject lower ones.
 type Epoch struct {
@@ -163,9 +213,13 @@ type Route struct {
 	Splits   []*Split               `protobuf:"bytes,5,rep,name=splits,proto3" json:"splits,omitempty"`
 	Limits   *Limits                `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`
 	// Slots that must no longer receive requests, even if a host still offers them.
-	Revoked       []*SlotRange `protobuf:"bytes,7,rep,name=revoked,proto3" json:"revoked,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Revoked    []*SlotRange `protobuf:"bytes,7,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	Visibility Visibility   `protobuf:"varint,8,opt,name=visibility,proto3,enum=fairlead.v1.Visibility" json:"visibility,omitempty"`
+	// If positive, the gateway takes the instances from the service's view instead of from hosts, and
+	// sends each at most this many concurrent requests.
+	ViewConcurrency int32 `protobuf:"varint,9,opt,name=view_concurrency,json=viewConcurrency,proto3" json:"view_concurrency,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Route) Reset() {
@@ -245,6 +299,20 @@ func (x *Route) GetRevoked() []*SlotRange {
 		return x.Revoked
 	}
 	return nil
+}
+
+func (x *Route) GetVisibility() Visibility {
+	if x != nil {
+		return x.Visibility
+	}
+	return Visibility_VISIBILITY_UNSPECIFIED
+}
+
+func (x *Route) GetViewConcurrency() int32 {
+	if x != nil {
+		return x.ViewConcurrency
+	}
+	return 0
 }
 
 // SlotRange is the slots of a revision with start <= index < end.
@@ -485,7 +553,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x04 \x01(\x04R\acounter\"\xf8\x01\n" +
+	"\acounter\x18\x04 \x01(\x04R\acounter\"\xdc\x02\n" +
 	"\x05Route\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
@@ -493,7 +561,11 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12*\n" +
 	"\x06splits\x18\x05 \x03(\v2\x12.fairlead.v1.SplitR\x06splits\x12+\n" +
 	"\x06limits\x18\x06 \x01(\v2\x13.fairlead.v1.LimitsR\x06limits\x120\n" +
-	"\arevoked\x18\a \x03(\v2\x16.fairlead.v1.SlotRangeR\arevoked\"O\n" +
+	"\arevoked\x18\a \x03(\v2\x16.fairlead.v1.SlotRangeR\arevoked\x127\n" +
+	"\n" +
+	"visibility\x18\b \x01(\x0e2\x17.fairlead.v1.VisibilityR\n" +
+	"visibility\x12)\n" +
+	"\x10view_concurrency\x18\t \x01(\x05R\x0fviewConcurrency\"O\n" +
 	"\tSlotRange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
@@ -514,7 +586,12 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x05drain\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x1e\n" +
 	"\n" +
 	"idempotent\x18\x04 \x01(\bR\n" +
-	"idempotentBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"idempotent*X\n" +
+	"\n" +
+	"Visibility\x12\x1a\n" +
+	"\x16VISIBILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13VISIBILITY_INTERNAL\x10\x01\x12\x15\n" +
+	"\x11VISIBILITY_HIDDEN\x10\x02BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_common_proto_rawDescOnce sync.Once
@@ -528,27 +605,30 @@ func file_fairlead_v1_common_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_common_proto_rawDescData
 }
 
+var file_fairlead_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_fairlead_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fairlead_v1_common_proto_goTypes = []any{
-	(*Epoch)(nil),               // 0: fairlead.v1.Epoch
-	(*Version)(nil),             // 1: fairlead.v1.Version
-	(*Route)(nil),               // 2: fairlead.v1.Route
-	(*SlotRange)(nil),           // 3: fairlead.v1.SlotRange
-	(*Split)(nil),               // 4: fairlead.v1.Split
-	(*Limits)(nil),              // 5: fairlead.v1.Limits
-	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
+	(Visibility)(0),             // 0: fairlead.v1.Visibility
+	(*Epoch)(nil),               // 1: fairlead.v1.Epoch
+	(*Version)(nil),             // 2: fairlead.v1.Version
+	(*Route)(nil),               // 3: fairlead.v1.Route
+	(*SlotRange)(nil),           // 4: fairlead.v1.SlotRange
+	(*Split)(nil),               // 5: fairlead.v1.Split
+	(*Limits)(nil),              // 6: fairlead.v1.Limits
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
 var file_fairlead_v1_common_proto_depIdxs = []int32{
-	4, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
-	5, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
-	3, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
-	6, // 3: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
-	6, // 4: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	5, // 0: fairlead.v1.Route.splits:type_name -> fairlead.v1.Split
+	6, // 1: fairlead.v1.Route.limits:type_name -> fairlead.v1.Limits
+	4, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
+	0, // 3: fairlead.v1.Route.visibility:type_name -> fairlead.v1.Visibility
+	7, // 4: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
+	7, // 5: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_common_proto_init() }
@@ -561,13 +641,14 @@ func file_fairlead_v1_common_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_common_proto_rawDesc), len(file_fairlead_v1_common_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_common_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_common_proto_depIdxs,
+		EnumInfos:         file_fairlead_v1_common_proto_enumTypes,
 		MessageInfos:      file_fairlead_v1_common_proto_msgTypes,
 	}.Build()
 	File_fairlead_v1_common_proto = out.File

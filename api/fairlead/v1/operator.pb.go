@@ -385,9 +385,10 @@ type DeployResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Generation int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The service already matches the request, so nothing was written.
-	Unchanged     bool   `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	Url           string `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
+	Unchanged     bool       `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Message       string     `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Url           string     `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`        // Empty unless public listeners serve the service.
+	Access        *Condition `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -448,6 +449,13 @@ func (x *DeployResponse) GetUrl() string {
 		return x.Url
 	}
 	return ""
+}
+
+func (x *DeployResponse) GetAccess() *Condition {
+	if x != nil {
+		return x.Access
+	}
+	return nil
 }
 
 type WatchDeploymentRequest struct {
@@ -682,6 +690,7 @@ type DeploymentResult struct {
 	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The traffic split that the serving field describes.
 	Traffic       []*TrafficShare `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Access        *Condition      `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -789,6 +798,13 @@ func (x *DeploymentResult) GetReasonCode() string {
 func (x *DeploymentResult) GetTraffic() []*TrafficShare {
 	if x != nil {
 		return x.Traffic
+	}
+	return nil
+}
+
+func (x *DeploymentResult) GetAccess() *Condition {
+	if x != nil {
+		return x.Access
 	}
 	return nil
 }
@@ -1090,7 +1106,9 @@ type ServiceSummary struct {
 	// Empty for a service that is not deployed here.
 	Rollout string `protobuf:"bytes,11,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// The source of its instances: host (deployed by Fairlead), lease (registered) or static.
-	Source        string `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
+	Source        string            `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
+	Labels        map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Access        *Condition        `protobuf:"bytes,13,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1179,6 +1197,20 @@ func (x *ServiceSummary) GetSource() string {
 		return x.Source
 	}
 	return ""
+}
+
+func (x *ServiceSummary) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ServiceSummary) GetAccess() *Condition {
+	if x != nil {
+		return x.Access
+	}
+	return nil
 }
 
 // Service is the desired state of a service.
@@ -1443,6 +1475,7 @@ type GetStatusResponse struct {
 	Generation         int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"` // The last generation that was applied.
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
+	Access             *Condition             `protobuf:"bytes,31,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
 	// The traffic split committed to the catalog.
 	Traffic    []*TrafficShare   `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	Routes     *RoutesStatus     `protobuf:"bytes,6,opt,name=routes,proto3" json:"routes,omitempty"`
@@ -1536,6 +1569,13 @@ func (x *GetStatusResponse) GetUrl() string {
 		return x.Url
 	}
 	return ""
+}
+
+func (x *GetStatusResponse) GetAccess() *Condition {
+	if x != nil {
+		return x.Access
+	}
+	return nil
 }
 
 func (x *GetStatusResponse) GetTraffic() []*TrafficShare {
@@ -5530,14 +5570,15 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x01\n" +
 	"\x0eDeployResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
 	"generation\x12\x1c\n" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x10\n" +
-	"\x03url\x18\x04 \x01(\tR\x03url\"f\n" +
+	"\x03url\x18\x04 \x01(\tR\x03url\x12.\n" +
+	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\"f\n" +
 	"\x16WatchDeploymentRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5555,7 +5596,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\tR\brevision\x129\n" +
 	"\n" +
-	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\xe0\x02\n" +
+	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\x90\x03\n" +
 	"\x10DeploymentResult\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5570,7 +5611,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vreason_code\x18\n" +
 	" \x01(\tR\n" +
 	"reasonCode\x123\n" +
-	"\atraffic\x18\v \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\"-\n" +
+	"\atraffic\x18\v \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x12.\n" +
+	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\"-\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
 	"\x12GetServiceResponse\x12.\n" +
@@ -5588,7 +5630,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tunhealthy\x18\x05 \x01(\x05R\tunhealthy\x12 \n" +
 	"\vunreachable\x18\x06 \x01(\x05R\vunreachable\x12\x18\n" +
 	"\apending\x18\a \x01(\x05R\apending\x12+\n" +
-	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\x8f\x02\n" +
+	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\xbb\x03\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5600,7 +5642,12 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\n" +
 	" \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12\x18\n" +
 	"\arollout\x18\v \x01(\tR\arollout\x12\x16\n" +
-	"\x06source\x18\t \x01(\tR\x06source\"\xc7\x05\n" +
+	"\x06source\x18\t \x01(\tR\x06source\x12?\n" +
+	"\x06labels\x18\f \x03(\v2'.fairlead.v1.ServiceSummary.LabelsEntryR\x06labels\x12.\n" +
+	"\x06access\x18\r \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc7\x05\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5633,14 +5680,15 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xa2\t\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xd2\t\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x05R\n" +
 	"generation\x12/\n" +
 	"\x13observed_generation\x18\x03 \x01(\x05R\x12observedGeneration\x12\x10\n" +
-	"\x03url\x18\x04 \x01(\tR\x03url\x123\n" +
+	"\x03url\x18\x04 \x01(\tR\x03url\x12.\n" +
+	"\x06access\x18\x1f \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x123\n" +
 	"\atraffic\x18\x05 \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x121\n" +
 	"\x06routes\x18\x06 \x01(\v2\x19.fairlead.v1.RoutesStatusR\x06routes\x129\n" +
 	"\trevisions\x18\a \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\x129\n" +
@@ -6014,7 +6062,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -6101,147 +6149,153 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	nil,                             // 82: fairlead.v1.Condition.DetailsEntry
 	nil,                             // 83: fairlead.v1.DeployRequest.LabelsEntry
 	nil,                             // 84: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 85: fairlead.v1.Service.LabelsEntry
-	nil,                             // 86: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 87: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 88: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 89: google.protobuf.Timestamp
-	(*Template)(nil),                // 90: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 91: google.protobuf.Duration
+	nil,                             // 85: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 86: fairlead.v1.Service.LabelsEntry
+	nil,                             // 87: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 88: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 89: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 90: google.protobuf.Timestamp
+	(*Template)(nil),                // 91: fairlead.v1.Template
+	(*durationpb.Duration)(nil),     // 92: google.protobuf.Duration
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	82, // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	89, // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
-	89, // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	90, // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	16, // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	83, // 5: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	84, // 6: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	7,  // 7: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,  // 8: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	91, // 9: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	89, // 10: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	89, // 11: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	21, // 12: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
-	15, // 13: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	15, // 14: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	14, // 15: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,  // 16: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	13, // 17: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	90, // 18: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	16, // 19: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	89, // 20: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	85, // 21: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	86, // 22: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	21, // 23: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	22, // 24: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	25, // 25: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	26, // 26: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	27, // 27: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	27, // 28: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,  // 29: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	16, // 30: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	89, // 31: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20, // 32: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,  // 33: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	19, // 34: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	2,  // 35: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	13, // 36: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,  // 37: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	91, // 38: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24, // 39: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23, // 40: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	89, // 41: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	91, // 42: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	89, // 43: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	89, // 44: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25, // 45: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	16, // 46: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	87, // 47: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,  // 48: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	52, // 49: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13, // 50: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,  // 51: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	55, // 52: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	89, // 53: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	88, // 54: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	89, // 55: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	58, // 56: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	89, // 57: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	60, // 58: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	91, // 59: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	89, // 60: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	68, // 61: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	91, // 62: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 63: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	79, // 64: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,  // 65: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	91, // 66: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,  // 67: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,  // 68: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,  // 69: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,  // 70: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,  // 71: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11, // 72: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17, // 73: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28, // 74: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30, // 75: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	32, // 76: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	34, // 77: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	36, // 78: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	38, // 79: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	40, // 80: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	42, // 81: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	44, // 82: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	46, // 83: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	48, // 84: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	50, // 85: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	53, // 86: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	56, // 87: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	59, // 88: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	62, // 89: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	64, // 90: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	66, // 91: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	69, // 92: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	77, // 93: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	71, // 94: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	73, // 95: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	75, // 96: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	80, // 97: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,  // 98: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,  // 99: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10, // 100: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12, // 101: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18, // 102: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29, // 103: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	31, // 104: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	33, // 105: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	35, // 106: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	37, // 107: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	39, // 108: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	41, // 109: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	43, // 110: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	45, // 111: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	47, // 112: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	49, // 113: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	51, // 114: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	54, // 115: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	57, // 116: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61, // 117: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	63, // 118: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	65, // 119: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	67, // 120: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	70, // 121: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	78, // 122: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	72, // 123: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	74, // 124: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	76, // 125: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	81, // 126: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	98, // [98:127] is the sub-list for method output_type
-	69, // [69:98] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	82,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	90,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	90,  // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	91,  // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	16,  // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	83,  // 5: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	84,  // 6: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	1,   // 7: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
+	7,   // 8: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	8,   // 9: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	92,  // 10: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	90,  // 11: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	90,  // 12: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	21,  // 13: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
+	1,   // 14: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
+	15,  // 15: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	15,  // 16: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	14,  // 17: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,   // 18: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	13,  // 19: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	85,  // 20: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 21: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	91,  // 22: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	16,  // 23: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	90,  // 24: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	86,  // 25: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	87,  // 26: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	1,   // 27: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	21,  // 28: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	22,  // 29: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	25,  // 30: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	26,  // 31: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	27,  // 32: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	27,  // 33: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 34: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	16,  // 35: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	90,  // 36: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	20,  // 37: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 38: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	19,  // 39: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	2,   // 40: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	13,  // 41: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 42: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	92,  // 43: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24,  // 44: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23,  // 45: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	90,  // 46: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	92,  // 47: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	90,  // 48: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	90,  // 49: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25,  // 50: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	16,  // 51: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	88,  // 52: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,   // 53: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	52,  // 54: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13,  // 55: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 56: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	55,  // 57: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	90,  // 58: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	89,  // 59: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	90,  // 60: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	58,  // 61: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	90,  // 62: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	60,  // 63: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	92,  // 64: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	90,  // 65: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	68,  // 66: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	92,  // 67: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 68: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	79,  // 69: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 70: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	92,  // 71: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 72: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 73: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,   // 74: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,   // 75: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,   // 76: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11,  // 77: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17,  // 78: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28,  // 79: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30,  // 80: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	32,  // 81: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	34,  // 82: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	36,  // 83: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	38,  // 84: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	40,  // 85: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	42,  // 86: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	44,  // 87: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	46,  // 88: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	48,  // 89: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	50,  // 90: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	53,  // 91: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	56,  // 92: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	59,  // 93: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	62,  // 94: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	64,  // 95: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	66,  // 96: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	69,  // 97: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	77,  // 98: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	71,  // 99: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	73,  // 100: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	75,  // 101: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	80,  // 102: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,   // 103: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,   // 104: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10,  // 105: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12,  // 106: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18,  // 107: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29,  // 108: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	31,  // 109: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	33,  // 110: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	35,  // 111: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	37,  // 112: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	39,  // 113: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	41,  // 114: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	43,  // 115: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	45,  // 116: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	47,  // 117: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	49,  // 118: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	51,  // 119: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	54,  // 120: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	57,  // 121: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 122: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	63,  // 123: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	65,  // 124: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	67,  // 125: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	70,  // 126: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	78,  // 127: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	72,  // 128: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	74,  // 129: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	76,  // 130: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	81,  // 131: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	103, // [103:132] is the sub-list for method output_type
+	74,  // [74:103] is the sub-list for method input_type
+	74,  // [74:74] is the sub-list for extension type_name
+	74,  // [74:74] is the sub-list for extension extendee
+	0,   // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6261,7 +6315,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   88,
+			NumMessages:   89,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

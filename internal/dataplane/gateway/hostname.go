@@ -3,6 +3,8 @@ package gateway
 import (
 	"fmt"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // localSuffix forms every service's default host name, NAME.localhost.
@@ -41,7 +43,7 @@ func validateHostname(h string) error {
 	case strings.Contains(h, tagSeparator):
 		return fmt.Errorf("host name %q must not contain %q, which is reserved for tags", h, tagSeparator)
 	}
-	for label := range strings.SplitSeq(h, ".") {
+	for label := range strings.SplitSeq(strings.TrimPrefix(h, naming.WildcardPrefix), ".") {
 		if err := validateDNSLabel(label); err != nil {
 			return fmt.Errorf("host name %q: %w", h, err)
 		}

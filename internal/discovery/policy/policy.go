@@ -5,13 +5,12 @@ package policy
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -92,7 +91,7 @@ func (p Policy) Validate() error {
 		}
 	}
 	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, checkLabels(p.Labels)...)
+	errs = append(errs, naming.CheckLabels(p.Labels))
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
@@ -152,30 +151,4 @@ func (p Policy) Risks() (risks []string) {
 		risks = append(risks, fmt.Sprintf("guard.fraction %v is above %v: a single unhealthy instance can put the service below this healthy minimum, and then keep receiving traffic", f, maxSafeFraction))
 	}
 	return risks
-}
-
-const (
-	maxLabels = 32
-	labelName = `[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?`
-	labelHint = "use up to 63 letters, digits, '-', '_' or '.', starting and ending with a letter or digit"
-)
-
-// Labels follow the Kubernetes syntax, so that they can be imported unchanged.
-var (
-	labelKey   = regexp.MustCompile(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?` + labelName + `$`)
-	labelValue = regexp.MustCompile(`^(` + labelName + `)?$`)
-)
-
-func checkLabels(labels map[string]string) (errs []error) {
-	if len(labels) > maxLabels {
-		return []error{fmt.Errorf("labels has %d entries: use at most %d", len(labels), maxLabels)}
-	}
-	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		if !labelKey.MatchString(k) {
-			errs = append(errs, fmt.Errorf("invalid label key %q: %s, optionally prefixed by DOMAIN/", k, labelHint))
-		} else if !labelValue.MatchString(labels[k]) {
-			errs = append(errs, fmt.Errorf("invalid value %q for label %s: %s", labels[k], k, labelHint))
-		}
-	}
-	return errs
 }

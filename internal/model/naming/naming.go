@@ -14,6 +14,7 @@ const (
 	MaxLabel       = 63
 	maxHostName    = 253
 	TagSeparator   = "---"
+	WildcardPrefix = "*."
 	LocalDomain    = "localhost"
 )
 
@@ -63,9 +64,9 @@ func IsDNSLabel(s string) bool {
 }
 
 // NormalizeHostName returns name in lower case without a trailing dot. It returns an error if the
-// name is invalid, or is reserved for a tag or another service.
+// name is invalid, or is reserved for a tag or another service. The first label may be "*".
 func NormalizeHostName(service, name string) (string, error) {
-	const hint = "use a DNS name without a scheme, port or path, e.g. shop.example.com"
+	const hint = "use a DNS name without a scheme, port or path, e.g. shop.example.com or *.example.com"
 	n := strings.TrimSuffix(strings.ToLower(name), ".")
 	if n == "" || len(n) > maxHostName {
 		return "", Invalidf(hint, "host name %q is not a DNS name", name)
@@ -73,7 +74,11 @@ func NormalizeHostName(service, name string) (string, error) {
 	if _, err := netip.ParseAddr(n); err == nil {
 		return "", Invalidf(hint, "host name %q must be a DNS name, not an IP address", name)
 	}
-	labels := strings.Split(n, ".")
+	domain, wildcard := strings.CutPrefix(n, WildcardPrefix)
+	labels := strings.Split(domain, ".")
+	if wildcard && len(labels) < 2 {
+		return "", Invalidf("name a domain of your own, e.g. *.example.com", "wildcard host name %q is too broad", name)
+	}
 	for _, l := range labels {
 		if !IsDNSLabel(l) {
 			return "", Invalidf(hint, "host name %q is not a DNS name: invalid label %q", name, l)

@@ -16,6 +16,7 @@ import (
 //   - Within one store incarnation, versions and epochs never decrease.
 //   - A new incarnation must send a full table over an authenticated stream.
 //   - Only a tombstone removes a route. A route that is merely absent is served as an "orphan".
+//     The exception is a route dispatched from a view, which the store that issued it may just omit.
 //   - If a route is invalid, the service's previous route is served. Other routes still apply.
 //   - An old route that is still served loses any host name that another service claims.
 type Cache struct {
@@ -178,7 +179,7 @@ func (c *Cache) updateServing(delta Delta, oldCache *Cache, validate func(Route)
 		gone = oldCache.Serving().missingFrom(c.received)
 		s.pruneRejections(c.received)
 	}
-	orphans := s.dropOrOrphan(gone, oldCache.Received())
+	orphans := s.dropOrOrphan(gone, oldCache.Received(), delta.To)
 	s.releaseClaimedHosts(delta.Changed)
 	c.serving, c.rejected, c.orphaned = s.build(delta.To, delta.Epoch), s.rejected, s.orphaned
 	return orphans

@@ -18,6 +18,7 @@ import (
 // Revoked fields.
 func SameRouting(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
+		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
 }
 
@@ -42,7 +43,7 @@ func DigestOf(r Route) viewdiff.Digest {
 	for _, s := range r.Revoked {
 		m = m.Nested(7, buf.Text(1, s.Revision).Int(2, int64(s.Start)).Int(3, int64(s.End)).Raw(s.Unrecognized))
 	}
-	return viewdiff.Hash(m.Raw(r.Unrecognized))
+	return viewdiff.Hash(m.Int(8, int64(r.Visibility)).Int(9, int64(r.ViewConcurrency)).Raw(r.Unrecognized))
 }
 
 // Route is one service's entry in the route table.
@@ -52,15 +53,36 @@ type Route struct {
 	Sequence uint64 `json:"sequence"`
 	// Deleted marks the tombstone of a deleted service.
 	Deleted bool `json:"deleted,omitempty"`
-	// Hosts lists the service's host names, in lower case and without ports.
+	// Hosts lists the service's host names, in lower case and without ports. A first label of "*"
+	// matches any one label.
 	Hosts []string `json:"hosts,omitempty"`
 	// Splits divides the traffic. Percentages add up to 100, or to 0 if the splits are reachable only
 	// by tag. Without splits, requests receive a 503.
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
 	// Revoked lists the slots that must no longer receive requests.
-	Revoked      []SlotRange    `json:"revoked,omitempty"`
-	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
+	Revoked    []SlotRange `json:"revoked,omitempty"`
+	Visibility Visibility  `json:"visibility,omitempty"`
+	// ViewConcurrency, if positive, makes gateways take the instances from the service's view instead
+	// of from hosts. Each gateway sends each instance at most this many concurrent requests.
+	ViewConcurrency int            `json:"viewConcurrency,omitempty"`
+	Unrecognized    view.RawFields `json:"unrecognized,omitempty"`
+}
+
+// FromView reports whether gateways dispatch the route's requests from the service's view alone.
+func (r Route) FromView() bool { return r.ViewConcurrency > 0 }
+
+// Visibility selects the gateway listeners that serve a route. Greater values are more restrictive.
+type Visibility uint32
+
+const (
+	Public   Visibility = iota // every listener
+	Internal                   // only the internal listener
+	Hidden                     // no listener
+)
+
+func (v Visibility) String() string {
+	return [...]string{"public", "internal", "hidden"}[min(v, Hidden)]
 }
 
 // Split sends a percentage of a service's requests to one request group.

@@ -28,10 +28,20 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 			s.rejected = map[string]string{}
 		}
 		s.rejected[service] = err.Error()
+		s.restrict(service, e.route.Visibility)
 		return
 	}
 	delete(s.rejected, service)
 	s.put(e)
+}
+
+// restrict makes the route that is served for a service no more visible than v.
+func (s *servingBuilder) restrict(service string, v Visibility) {
+	if e := s.t.entry(service); e != nil && e.route.Visibility < v {
+		r := e.route
+		r.Visibility = v
+		s.put(&entry{route: r, digest: DigestOf(r)})
+	}
 }
 
 // validateRoute checks that r names a service. Unless r is a tombstone, it also runs extraCheck,
@@ -52,9 +62,9 @@ func (s *servingBuilder) pruneRejections(received *Table) {
 }
 
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
-// dropped. Any other becomes an orphan, which keeps its old route. It returns the new orphans,
-// sorted.
-func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table) []string {
+// dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
+// keeps its old route. It returns the new orphans, sorted.
+func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, version view.Version) []string {
 	var orphans []string
 	for _, service := range services {
 		delete(s.rejected, service)
@@ -67,6 +77,10 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table) []stri
 			continue
 		}
 		if _, known := s.orphaned[service]; known {
+			continue
+		}
+		if existing.route.FromView() && version.Incarnation == oldTable.Version.Incarnation {
+			s.drop(service)
 			continue
 		}
 		if s.orphaned == nil {

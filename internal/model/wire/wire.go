@@ -60,6 +60,7 @@ func RouteProto(r routetable.Route) *pb.Route {
 	p := withUnknownFields(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
+		Visibility: pb.Visibility(r.Visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency),
 	})
 	for _, s := range r.Revoked {
 		p.Revoked = append(p.Revoked, withUnknownFields(s.Unrecognized, &pb.SlotRange{Revision: s.Revision, Start: ClampInt32(s.Start), End: ClampInt32(s.End)}))
@@ -78,6 +79,7 @@ func Route(p *pb.Route) routetable.Route {
 	r := routetable.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
 		Hosts: NilIfEmpty(p.GetHosts()), Limits: decodeLimits(p.GetLimits()), Unrecognized: unknownFields(p),
+		Visibility: routetable.Visibility(p.GetVisibility()), ViewConcurrency: int(p.GetViewConcurrency()),
 	}
 	for _, s := range p.GetRevoked() {
 		r.Revoked = append(r.Revoked, routetable.SlotRange{

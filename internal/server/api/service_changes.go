@@ -25,6 +25,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 		DeployEdit: service.DeployEdit{
 			Template: servicepb.TemplateFromProto(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
+			Labels: m.GetLabels(), Annotations: m.GetAnnotations(), ClusterLocal: m.GetClusterLocal(),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
 	}

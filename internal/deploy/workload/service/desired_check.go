@@ -38,7 +38,10 @@ func (d Desired) Validate() error {
 		}
 		return naming.Invalidf(hint, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
 	}
-	return cmp.Or(d.checkHostNames(), d.checkTrafficPercentsAndTags(), d.Template.Validate())
+	return cmp.Or(
+		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
+		d.checkTrafficPercentsAndTags(), d.Template.Validate(),
+	)
 }
 
 func (d Desired) checkHostNames() error {
@@ -82,7 +85,7 @@ func (d Desired) checkTrafficPercentsAndTags() error {
 
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
-	return cmp.Or(t.checkCommand(), t.checkEnv(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
+	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
 }
 
 func (t Template) checkCommand() error {

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,7 +31,8 @@ func sameIntent(a, b Desired) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Instances == b.Instances &&
 		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force &&
 		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) &&
-		a.Template.Equal(b.Template)
+		maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&
+		a.ClusterLocal == b.ClusterLocal && a.Template.Equal(b.Template)
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".

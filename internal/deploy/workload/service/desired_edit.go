@@ -20,8 +20,10 @@ type Author struct {
 type DeployEdit struct {
 	Template Template
 	// Instances is the instance count. Zero keeps the current count, or means 1 for a new service.
-	Instances int
-	HostNames []string
+	Instances           int
+	HostNames           []string
+	Labels, Annotations map[string]string
+	ClusterLocal        bool
 	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
 	NoTraffic bool
 	// Tag is an optional tag for the new revision.
@@ -45,6 +47,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	next.By, next.At = request.By, request.At
 	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
 	next.Template = request.Template.clone()
+	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
 	if request.Instances != 0 {
 		next.Instances = request.Instances
 	}
@@ -210,19 +213,27 @@ func (d Desired) PinnedTrafficText() string {
 
 // Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {
-	Instances int      `json:"instances"`
-	HostNames []string `json:"hostNames,omitempty"`
-	Traffic   []Target `json:"traffic,omitempty"`
+	Instances    int               `json:"instances"`
+	HostNames    []string          `json:"hostNames,omitempty"`
+	Traffic      []Target          `json:"traffic,omitempty"`
+	Labels       map[string]string `json:"labels,omitempty"`
+	Annotations  map[string]string `json:"annotations,omitempty"`
+	ClusterLocal bool              `json:"clusterLocal,omitempty"`
 }
 
 func (d Desired) settings() *Settings {
-	return &Settings{Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic)}
+	return &Settings{
+		Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic),
+		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal,
+	}
 }
 
 // withSettings returns d with s applied. If s is nil, d is unchanged.
 func (d Desired) withSettings(s *Settings) Desired {
 	if s != nil {
 		d.Instances, d.HostNames, d.Traffic = s.Instances, slices.Clone(s.HostNames), slices.Clone(s.Traffic)
+		d.Labels, d.Annotations = s.Labels, s.Annotations
+		d.ClusterLocal = d.ClusterLocal || s.ClusterLocal // undoing a deploy never makes a service public
 	}
 	return d
 }
@@ -239,7 +250,7 @@ func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
 	case !serves:
 		return nil
 	case d.PreviousSettings != nil && d.rolloutPending(c, revs):
-		return d.PreviousSettings
+		return d.withSettings(d.PreviousSettings).settings()
 	}
 	return d.settings()
 }

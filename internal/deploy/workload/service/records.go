@@ -21,6 +21,7 @@ const (
 	KindRoutes          = "routes"     // service name
 	KindCatalog         = "catalog"    // service name
 	KindHostName        = "hostname"   // DNS name claimed by a service
+	KindExposure        = "exposure"   // service name
 	KindGateway         = "gateway"    // gateway name
 	KindHost            = "host"       // host name
 	KindDrill           = "drill"      // ULID of the drill
@@ -42,6 +43,13 @@ type Desired struct {
 	Instances int      `json:"instances"`
 	// HostNames lists the service's DNS names in addition to NAME.localhost.
 	HostNames []string `json:"hostNames,omitempty"`
+	// Labels are published in the service's view. Annotations are only stored. The maps are shared
+	// between generations, and must only be replaced.
+	Labels      map[string]string `json:"labels,omitempty"`
+	Annotations map[string]string `json:"annotations,omitempty"`
+	// ClusterLocal hides the service from the gateways' public listeners. Setting it takes effect at
+	// once. Only a deploy clears it, with effect from when that deploy succeeds.
+	ClusterLocal bool `json:"clusterLocal,omitempty"`
 	// Traffic is the requested split. If empty, the latest revision gets all traffic.
 	Traffic []Target `json:"traffic,omitempty"`
 	// RestartGeneration is a separate counter. Incrementing it restarts every instance.
@@ -58,7 +66,7 @@ type Desired struct {
 	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
 	// TrafficGeneration is the generation of the last traffic command.
 	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
-	// PreviousSettings holds Instances, HostNames and Traffic as they were before the requested deploy.
+	// PreviousSettings holds the [Settings] as they were before the requested deploy.
 	// The old values apply until the deploy finishes, and an abort restores them. Nil means unchanged.
 	PreviousSettings *Settings `json:"previousSettings,omitempty"`
 	// By and At are the author and time of this generation, for display only.
@@ -170,6 +178,7 @@ type Catalog struct {
 	Latest            string         `json:"latest,omitempty"`
 	Traffic           []TrafficShare `json:"traffic,omitempty"`
 	HostNames         []string       `json:"hosts,omitempty"` // DNS names routed to the service
+	ClusterLocal      bool           `json:"clusterLocal,omitempty"`
 	RestartGeneration int32          `json:"restartGeneration,omitempty"`
 	// Instances is the instance count per serving revision after the last successful deploy or scale,
 	// or zero if unknown.

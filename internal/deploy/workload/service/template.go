@@ -139,7 +139,7 @@ func (t Template) encode() canonical.Message {
 		Text(5, t.Source).Text(6, t.User).Int(7, int64(t.Concurrency)).
 		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
 		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent).
-		Text(14, string(t.Protocol)).Duration(15, t.GracePeriod).
+		Text(14, string(t.nonDefaultProtocol())).Duration(15, t.GracePeriod).
 		Optional(16, empty.Text(1, md.Name).Map(2, md.Labels).Map(3, md.Annotations)).
 		Optional(17, empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
 			Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).

@@ -1,0 +1,27 @@
+package service
+
+import (
+	"cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// EffectiveProtocol returns Protocol or its default.
+func (t Template) EffectiveProtocol() view.Protocol { return cmp.Or(t.Protocol, view.HTTP) }
+
+// nonDefaultProtocol returns "" for HTTP/1.1, so that naming the default creates no revision.
+func (t Template) nonDefaultProtocol() view.Protocol {
+	if t.Protocol == view.HTTP {
+		return ""
+	}
+	return t.Protocol
+}
+
+func (t Template) checkProtocol() error {
+	switch t.EffectiveProtocol() {
+	case view.HTTP, view.HTTP2, view.GRPC, view.TCP:
+		return nil
+	}
+	return naming.Invalidf("use http, http2, grpc or tcp", "unknown protocol %q", t.Protocol)
+}
