@@ -1453,10 +1453,12 @@ func (x *ProbeTarget) GetSoleProber() bool {
 
 type ProbeCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of tcp, http and grpc.
-	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The HTTP path or gRPC service name.
-	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// An HTTP, TCP or gRPC probe.
+	Probe *Probe `protobuf:"bytes,1,opt,name=probe,proto3" json:"probe,omitempty"`
+	// The host names that the probe may send, in order of preference.
+	HostNames []string `protobuf:"bytes,2,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
+	// Makes an HTTP probe use HTTP/2 without TLS.
+	Http2         bool `protobuf:"varint,3,opt,name=http2,proto3" json:"http2,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1491,18 +1493,25 @@ func (*ProbeCheck) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *ProbeCheck) GetKind() string {
+func (x *ProbeCheck) GetProbe() *Probe {
 	if x != nil {
-		return x.Kind
+		return x.Probe
 	}
-	return ""
+	return nil
 }
 
-func (x *ProbeCheck) GetPath() string {
+func (x *ProbeCheck) GetHostNames() []string {
 	if x != nil {
-		return x.Path
+		return x.HostNames
 	}
-	return ""
+	return nil
+}
+
+func (x *ProbeCheck) GetHttp2() bool {
+	if x != nil {
+		return x.Http2
+	}
+	return false
 }
 
 type ProbeNow struct {
@@ -1553,7 +1562,7 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\x96\x01\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\x96\x01\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
@@ -1663,11 +1672,13 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05check\x18\x04 \x01(\v2\x17.fairlead.v1.ProbeCheckR\x05check\x125\n" +
 	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x1f\n" +
 	"\vsole_prober\x18\x06 \x01(\bR\n" +
-	"soleProber\"4\n" +
+	"soleProber\"k\n" +
 	"\n" +
-	"ProbeCheck\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"(\n" +
+	"ProbeCheck\x12(\n" +
+	"\x05probe\x18\x01 \x01(\v2\x12.fairlead.v1.ProbeR\x05probe\x12\x1d\n" +
+	"\n" +
+	"host_names\x18\x02 \x03(\tR\thostNames\x12\x14\n" +
+	"\x05http2\x18\x03 \x01(\bR\x05http2\"(\n" +
 	"\bProbeNow\x12\x1c\n" +
 	"\tinstances\x18\x01 \x03(\rR\tinstances*\x91\x01\n" +
 	"\vProbeResult\x12\x1c\n" +
@@ -1719,6 +1730,7 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
 	(*Epoch)(nil),                  // 20: fairlead.v1.Epoch
 	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
+	(*Probe)(nil),                  // 22: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
@@ -1742,17 +1754,18 @@ var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
 	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
 	21, // 20: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	1,  // 21: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	4,  // 22: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	10, // 23: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	3,  // 24: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	9,  // 25: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	15, // 26: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	24, // [24:27] is the sub-list for method output_type
-	21, // [21:24] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	22, // 21: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	4,  // 23: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	10, // 24: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	3,  // 25: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	9,  // 26: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	15, // 27: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	25, // [25:28] is the sub-list for method output_type
+	22, // [22:25] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1761,6 +1774,7 @@ func file_fairlead_v1_evidence_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),

@@ -474,7 +474,7 @@ type InstanceReport struct {
 	Service  string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Revision string                 `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Address  string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
-	// One of starting, live, draining and exited.
+	// One of starting, live, unhealthy, draining and exited.
 	State             string               `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	Pid               int32                `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
 	Restarts          int32                `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
@@ -493,6 +493,11 @@ type InstanceReport struct {
 	StrandedCredits []*InstanceStrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
 	// Set if the host, rather than the release, caused the launch to fail.
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
+	// A reason code, such as LivenessProbeFailed, for the slot's latest failure. It describes this
+	// process if it has exited, and otherwise the previous one. Empty for an ordinary exit.
+	ExitReason string `protobuf:"bytes,22,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	// The number of consecutive processes in the slot that failed soon after they started.
+	EarlyExits int32 `protobuf:"varint,23,opt,name=early_exits,json=earlyExits,proto3" json:"early_exits,omitempty"`
 	// Unset if the instance has not reported through the host's instance API.
 	SelfReport *SelfReport `protobuf:"bytes,20,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	// The token from the slot's AssignCommand.
@@ -662,6 +667,20 @@ func (x *InstanceReport) GetHostError() bool {
 		return x.HostError
 	}
 	return false
+}
+
+func (x *InstanceReport) GetExitReason() string {
+	if x != nil {
+		return x.ExitReason
+	}
+	return ""
+}
+
+func (x *InstanceReport) GetEarlyExits() int32 {
+	if x != nil {
+		return x.EarlyExits
+	}
+	return 0
 }
 
 func (x *InstanceReport) GetSelfReport() *SelfReport {
@@ -1524,6 +1543,8 @@ type AssignCommand struct {
 	// Distinguishes revisions that reuse a name. A process with another UID is stopped immediately.
 	// Empty matches any UID.
 	RevisionUid string `protobuf:"bytes,8,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	// The host names that probes may send, in order of preference.
+	ProbeHostNames []string `protobuf:"bytes,11,rep,name=probe_host_names,json=probeHostNames,proto3" json:"probe_host_names,omitempty"`
 	// Signed proof of this assignment. The host includes it in the slot's reports, offers and logs.
 	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -1614,6 +1635,13 @@ func (x *AssignCommand) GetRevisionUid() string {
 		return x.RevisionUid
 	}
 	return ""
+}
+
+func (x *AssignCommand) GetProbeHostNames() []string {
+	if x != nil {
+		return x.ProbeHostNames
+	}
+	return nil
 }
 
 func (x *AssignCommand) GetAssignmentToken() string {
@@ -2292,7 +2320,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xe1\x05\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa3\x06\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2316,7 +2344,11 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12O\n" +
 	"\x10stranded_credits\x18\x11 \x03(\v2$.fairlead.v1.InstanceStrandedCreditsR\x0fstrandedCredits\x12\x1d\n" +
 	"\n" +
-	"host_error\x18\x13 \x01(\bR\thostError\x128\n" +
+	"host_error\x18\x13 \x01(\bR\thostError\x12\x1f\n" +
+	"\vexit_reason\x18\x16 \x01(\tR\n" +
+	"exitReason\x12\x1f\n" +
+	"\vearly_exits\x18\x17 \x01(\x05R\n" +
+	"earlyExits\x128\n" +
 	"\vself_report\x18\x14 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
 	"selfReport\x12)\n" +
 	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"M\n" +
@@ -2369,7 +2401,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xd7\x02\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\x81\x03\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2378,7 +2410,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\btemplate\x18\x05 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12-\n" +
 	"\x12restart_generation\x18\x06 \x01(\x05R\x11restartGeneration\x126\n" +
 	"\tmin_ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\bminReady\x12!\n" +
-	"\frevision_uid\x18\b \x01(\tR\vrevisionUid\x12)\n" +
+	"\frevision_uid\x18\b \x01(\tR\vrevisionUid\x12(\n" +
+	"\x10probe_host_names\x18\v \x03(\tR\x0eprobeHostNames\x12)\n" +
 	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\xaa\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +

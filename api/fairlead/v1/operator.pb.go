@@ -992,12 +992,12 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
+	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the next four counts.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`
 	Healthy int32 `protobuf:"varint,4,opt,name=healthy,proto3" json:"healthy,omitempty"`
-	// Ineligible, even if the fraction guard keeps them in rotation.
+	// Crash-looping or ineligible, even if the fraction guard keeps them in rotation.
 	Unhealthy int32 `protobuf:"varint,5,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
 	// On one of unreachable_hosts.
 	Unreachable int32 `protobuf:"varint,6,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
@@ -2194,7 +2194,7 @@ func (x *RouteTraffic) GetTag() string {
 type RevisionStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// One of pending, serving, retired and failed.
+	// One of pending, active (has traffic or a tag), standby (has neither), retired and failed.
 	State     string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Digest    string                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
@@ -2282,8 +2282,8 @@ type InstanceStatus struct {
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Slot     string                 `protobuf:"bytes,2,opt,name=slot,proto3" json:"slot,omitempty"`
 	Revision string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// State is starting, live, draining or exited, as reported by the host; or host-unreachable,
-	// host-revoked or host-retired if that report is outdated.
+	// State is starting, live, unhealthy, crash-loop, draining or exited; or host-unreachable,
+	// host-revoked or host-retired if the host's report is outdated.
 	State       string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	Pid         int32  `protobuf:"varint,5,opt,name=pid,proto3" json:"pid,omitempty"`
 	Restarts    int32  `protobuf:"varint,6,opt,name=restarts,proto3" json:"restarts,omitempty"`
@@ -2294,7 +2294,9 @@ type InstanceStatus struct {
 	Detail      string `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
 	ExitStatus  string `protobuf:"bytes,12,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
 	// Set to leaving if the slot is due to stop, or stray if no record requires it.
-	SlotState     string `protobuf:"bytes,13,opt,name=slot_state,json=slotState,proto3" json:"slot_state,omitempty"`
+	SlotState string `protobuf:"bytes,13,opt,name=slot_state,json=slotState,proto3" json:"slot_state,omitempty"`
+	// As in InstanceReport.
+	ExitReason    string `protobuf:"bytes,15,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2416,6 +2418,13 @@ func (x *InstanceStatus) GetExitStatus() string {
 func (x *InstanceStatus) GetSlotState() string {
 	if x != nil {
 		return x.SlotState
+	}
+	return ""
+}
+
+func (x *InstanceStatus) GetExitReason() string {
+	if x != nil {
+		return x.ExitReason
 	}
 	return ""
 }
@@ -5762,7 +5771,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vreason_code\x18\x06 \x01(\tR\n" +
-	"reasonCode\"\xd0\x02\n" +
+	"reasonCode\"\xf1\x02\n" +
 	"\x0eInstanceStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x1a\n" +
@@ -5779,7 +5788,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vexit_status\x18\f \x01(\tR\n" +
 	"exitStatus\x12\x1d\n" +
 	"\n" +
-	"slot_state\x18\r \x01(\tR\tslotState\"\xa8\x02\n" +
+	"slot_state\x18\r \x01(\tR\tslotState\x12\x1f\n" +
+	"\vexit_reason\x18\x0f \x01(\tR\n" +
+	"exitReason\"\xa8\x02\n" +
 	"\x10DeploymentStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x14\n" +

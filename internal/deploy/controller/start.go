@@ -116,9 +116,12 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 			return err
 		}
 	}
+	hostNames := st.op.snapshot().ProbeHostNames()
 	return forEachParallel(slots, func(s service.Slot) error {
+		a := rev.Assignment(s.ID, minReady)
+		a.ProbeHostNames = hostNames
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
-			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, rev.Assignment(s.ID, minReady))
+			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, a)
 		})
 		if err != nil {
 			return fmt.Errorf("cannot assign instance %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)

@@ -387,7 +387,7 @@ func (s State) HasInstancesOnExcludedHosts(service string) bool {
 	return s.cache.onExcludedHosts[service]
 }
 
-// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
-func (s State) ReadyPath(service, revision string) string {
-	return s.cache.snapshot(service).Revision(revision).Value.Template.Probes.Readiness.Path
+// ReadinessCheck returns the revision's readiness probe. Its type is empty if probers cannot run it.
+func (s State) ReadinessCheck(service, revision string) fleet.NetworkCheck {
+	return s.cache.snapshot(service).ReadinessCheck(revision)
 }

@@ -173,7 +173,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
 		Template: servicepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
-		Token: a.GetAssignmentToken(),
+		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(),
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -58,8 +59,8 @@ type Deployments interface {
 	// HasInstancesOnExcludedHosts reports whether a routed revision still has an instance placed on a
 	// revoked or retired host. A change advances the sequence that Routes returns.
 	HasInstancesOnExcludedHosts(service string) bool
-	// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
-	ReadyPath(service, revision string) string
+	// ReadinessCheck returns the revision's readiness probe. Its type is empty if probers cannot run it.
+	ReadinessCheck(service, revision string) fleet.NetworkCheck
 }
 
 // Leader gives the engine access to the current leadership term and to the state of deployments.

@@ -221,10 +221,10 @@ func (l *fakeLeader) setReadyPath(path string) {
 	l.readyPath = path
 }
 
-func (l *fakeLeader) ReadyPath(string, string) string {
+func (l *fakeLeader) ReadinessCheck(string, string) fleet.NetworkCheck {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.readyPath
+	return fleet.NetworkCheck{Probe: fleet.HTTPProbe(l.readyPath)}
 }
 
 // fakeHost is a host lister with a single host.

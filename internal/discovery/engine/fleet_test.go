@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -182,7 +183,7 @@ func (p *pipe) queueUpdate() {
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
 				Instance: t.NumericID, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
-				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
+				Check: wire.NetworkCheckProto(*t.Check),
 			})
 		}
 		p.pending = append(p.pending, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})
@@ -223,7 +224,7 @@ func (n *network) partition(prober string, enabled bool) {
 	n.partitioned[prober] = enabled
 }
 
-func (n *network) dialer(name string) prober.Dial {
+func (n *network) dialer(name string) netprobe.Dial {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
 		n.mu.Lock()
 		n.dials[name]++

@@ -11,7 +11,7 @@ import (
 func (ls *leaderState) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Lock: &ls.mu, Eval: ls.eval, Ingest: ls.ingest, Log: ls.log, Now: ls.engine.cfg.Now,
-		Epoch: ls.leader.Epoch, Commit: ls.leader.Commit, ReadyPath: ls.leader.ReadyPath,
+		Epoch: ls.leader.Epoch, Commit: ls.leader.Commit, ReadinessCheck: ls.leader.ReadinessCheck,
 		OnAvailability: func() {
 			for name := range ls.services {
 				ls.reconfigure(name)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // unexpectedSignalWarningTicks is how long a warning lasts after a service sends a health signal that
@@ -82,7 +81,7 @@ func (ls *leaderState) describeSelfReports(service string) map[string][]string {
 	}
 	for _, x := range ls.reg.ByService(service) {
 		r := ls.inventory.Readiness(x.ID)
-		if d := r.Detail; d != "" && r.State == fleet.InstanceStarting {
+		if d := r.Detail; d != "" && r.State.Unready() {
 			out[x.ID] = append(out[x.ID], "not ready: "+d)
 		}
 		for _, d := range r.SelfReport.Dependencies {

@@ -221,7 +221,7 @@ func (inv *Inventory) submitReadiness(reporter scopeID, id string, r source.Read
 // that the service's health contract declares.
 func (inv *Inventory) toSelfReport(service string, r source.Readiness) eligibility.SelfReport {
 	s := eligibility.SelfReport{
-		Ready:    r.State != fleet.InstanceStarting && !r.SelfReport.Unready,
+		Ready:    !r.State.Unready() && !r.SelfReport.Unready,
 		Draining: r.State == fleet.InstanceDraining || r.SelfReport.Draining,
 	}
 	if len(r.SelfReport.Dependencies) == 0 {

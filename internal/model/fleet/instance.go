@@ -25,11 +25,36 @@ func InstanceID(ulid, host, slot, revisionUID string) string {
 type InstanceState string
 
 const (
-	InstanceStarting InstanceState = "starting"
-	InstanceLive     InstanceState = "live"     // listens on its port and passes its ready path
-	InstanceDraining InstanceState = "draining" // withdrawn from gateways; gets no new requests
-	InstanceExited   InstanceState = "exited"
+	InstanceStarting  InstanceState = "starting"
+	InstanceLive      InstanceState = "live"      // listens on its port and passes its probes
+	InstanceUnhealthy InstanceState = "unhealthy" // was live, but no longer is
+	InstanceDraining  InstanceState = "draining"  // withdrawn from gateways; gets no new requests
+	InstanceExited    InstanceState = "exited"
 )
+
+// Unready reports whether the process should be serving but cannot.
+func (s InstanceState) Unready() bool { return s == InstanceStarting || s == InstanceUnhealthy }
+
+// ExitReason is the cause of a process's failure, if it did not exit by itself.
+type ExitReason string
+
+const (
+	ExitStartupProbe  ExitReason = "StartupProbeFailed"
+	ExitLivenessProbe ExitReason = "LivenessProbeFailed"
+	ExitNotListening  ExitReason = "NotListening"
+)
+
+const (
+	// StableAfter is how long a process must stay live for its failure not to count as an early exit.
+	StableAfter = 30 * time.Second
+	// crashLoopExits is the number of consecutive early exits that make a crash loop.
+	crashLoopExits = 3
+)
+
+// CrashLooping reports whether the slot's processes keep failing, and this one is not yet stable.
+func (i Instance) CrashLooping() bool {
+	return i.EarlyExits >= crashLoopExits && i.LiveFor < StableAfter
+}
 
 // Instance is one process of a service, as its host last reported it.
 type Instance struct {
@@ -56,6 +81,10 @@ type Instance struct {
 	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
 	ExitStatus string `json:"exitStatus,omitempty"`
 	Adopted    bool   `json:"adopted,omitempty"` // taken over from an earlier host process
+	// ExitReason describes this process if it has exited, and otherwise the slot's previous one.
+	ExitReason ExitReason `json:"exitReason,omitempty"`
+	// EarlyExits counts the slot's consecutive processes that failed before [StableAfter].
+	EarlyExits int `json:"earlyExits,omitempty"`
 	// HostError is set if the launch failed because of the host rather than the deployed program.
 	HostError bool `json:"hostError,omitempty"`
 	// PreviousExit has the exit status and last log line of the slot's previous process, if that

@@ -1,6 +1,9 @@
 package fleet
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // ProbeType is the mechanism of a [Probe].
 type ProbeType string
@@ -34,4 +37,41 @@ func HTTPProbe(path string) Probe {
 		return Probe{}
 	}
 	return Probe{Type: ProbeHTTP, Path: path}
+}
+
+// WithDefaults fills in the unset fields. The defaults are those of Kubernetes, except that the
+// timeout is long enough for a single-threaded server to finish a slow request first.
+func (p Probe) WithDefaults() Probe {
+	p.Period = cmp.Or(p.Period, 10*time.Second)
+	p.Timeout = cmp.Or(p.Timeout, 3*time.Second)
+	p.SuccessThreshold = cmp.Or(p.SuccessThreshold, 1)
+	p.FailureThreshold = cmp.Or(p.FailureThreshold, 3)
+	return p
+}
+
+// WithReadinessDefaults is like WithDefaults, but a probe without a period is tuned to detect a hung
+// instance within eight seconds.
+func (p Probe) WithReadinessDefaults() Probe {
+	if p.Period == 0 {
+		p.Period, p.FailureThreshold = 2*time.Second, cmp.Or(p.FailureThreshold, 2)
+	}
+	return p.WithDefaults()
+}
+
+// StartupBudget returns how long after its launch an instance may fail p as its startup probe.
+func (p Probe) StartupBudget() time.Duration {
+	if p.Type == "" {
+		return 0
+	}
+	p = p.WithDefaults()
+	return p.InitialDelay + time.Duration(p.FailureThreshold)*p.Period
+}
+
+// NetworkCheck is an HTTP, TCP or gRPC probe together with the service's settings that it depends on.
+type NetworkCheck struct {
+	Probe
+	// HostNames lists the host names that the instance may expect, in order of preference.
+	HostNames []string
+	// HTTP2 makes an HTTP probe use HTTP/2 without TLS.
+	HTTP2 bool
 }

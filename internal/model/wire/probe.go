@@ -26,3 +26,13 @@ func ProbeFromProto(p *pb.Probe) fleet.Probe {
 		SuccessThreshold: int(p.GetSuccessThreshold()), FailureThreshold: int(p.GetFailureThreshold()),
 	}
 }
+
+// NetworkCheckProto converts a check to its protobuf form.
+func NetworkCheckProto(c fleet.NetworkCheck) *pb.ProbeCheck {
+	return &pb.ProbeCheck{Probe: ProbeProto(c.Probe), HostNames: c.HostNames, Http2: c.HTTP2}
+}
+
+// NetworkCheck converts a check from its protobuf form.
+func NetworkCheck(c *pb.ProbeCheck) fleet.NetworkCheck {
+	return fleet.NetworkCheck{Probe: ProbeFromProto(c.GetProbe()), HostNames: c.GetHostNames(), HTTP2: c.GetHttp2()}
+}

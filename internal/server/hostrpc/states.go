@@ -167,7 +167,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
-		HostError:  r.GetHostError(),
+		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
 	}
 }

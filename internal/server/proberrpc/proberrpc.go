@@ -23,7 +23,7 @@ func (s Stream) Updates() (out []*pb.ProbeResponse) {
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
 				Instance: t.NumericID, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
-				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
+				Check: wire.NetworkCheckProto(*t.Check),
 			})
 		}
 		out = append(out, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})

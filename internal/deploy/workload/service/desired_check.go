@@ -2,7 +2,6 @@ package service
 
 import (
 	"cmp"
-	"net/url"
 	"path"
 	"strings"
 	"time"
@@ -169,17 +168,9 @@ func CheckEnvName(name string) error {
 	return nil
 }
 
-func isValidURLPath(p string) bool {
-	_, err := url.ParseRequestURI(p)
-	return err == nil && !strings.ContainsAny(p, " #\t\r\n")
-}
-
 func (t Template) checkPathsAndUser() error {
 	if t.Dir != "" && (!path.IsAbs(t.Dir) || strings.ContainsRune(t.Dir, 0)) {
 		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
-	}
-	if p := t.Probes.Readiness.Path; p != "" && (p[0] != '/' || !isValidURLPath(p)) {
-		return naming.Invalidf("use a path that starts with a slash, e.g. /healthz", "invalid ready path %q", p)
 	}
 	if u := t.User; u != "" && !t.hasValidUser() {
 		return naming.Invalidf("use a user name or numeric ID", "invalid user %q", u)
@@ -206,7 +197,7 @@ func (t Template) checkConcurrencyAndTimeouts() error {
 	if t.ReadyTimeout > 0 && t.ReadyTimeout < minReadyTimeout {
 		return naming.Invalidf("", "ready timeout %s is too short: the minimum is %s", t.ReadyTimeout, minReadyTimeout)
 	}
-	return nil
+	return t.Probes.validate()
 }
 
 // checkHandoverAndGroup validates the rollout strategy (t.Handover) and the request group name.

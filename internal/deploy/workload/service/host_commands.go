@@ -40,6 +40,8 @@ type Assignment struct {
 	RestartGeneration int32 `json:"restartGeneration"`
 	// MinReady is how long a replacement must be live before the old process stops taking traffic.
 	MinReady time.Duration `json:"minReady"`
+	// ProbeHostNames lists the host names that probes may send, in order of preference.
+	ProbeHostNames []string `json:"probeHostNames,omitempty"`
 	// Token is signed proof that the host may run this instance. It is added just before sending.
 	Token string `json:"token,omitempty"`
 }

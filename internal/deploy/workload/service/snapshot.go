@@ -235,9 +235,11 @@ func (r Revision) Processes(slot string, cs *ClusterState) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(cs.Instances[slot]), other)
 }
 
-// EffectiveReadyTimeout returns how long instances may take to become ready: ReadyTimeout or its default.
+// EffectiveReadyTimeout returns how long instances may take to become ready. Unless ReadyTimeout is
+// set, that is a minute, or longer if the probes allow a slower start.
 func (t Template) EffectiveReadyTimeout() time.Duration {
-	return cmp.Or(max(t.ReadyTimeout, 0), time.Minute)
+	const margin = 30 * time.Second // to launch the instance, and for it to stay live
+	return cmp.Or(max(t.ReadyTimeout, 0), max(time.Minute, t.Probes.timeToReady()+margin))
 }
 
 // MaxConcurrency returns Concurrency or its default.

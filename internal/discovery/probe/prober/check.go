@@ -4,67 +4,54 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-	health "google.golang.org/grpc/health/grpc_health_v1"
-
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 )
 
-// Kind is the protocol of a health check.
-type Kind string
-
-const (
-	TCP  Kind = "tcp"  // passes if the connection is accepted; the default
-	HTTP Kind = "http" // passes if a GET returns 200 to 399
-	GRPC Kind = "grpc" // passes if the health service returns SERVING
-)
-
-// Check specifies how to probe a target.
-type Check struct {
-	Kind Kind
-	// Path is the HTTP path (default "/") or the gRPC service name.
-	Path    string
-	Timeout time.Duration // zero means 1 s
-}
-
-// Dial opens a connection, as net.Dialer does.
-type Dial func(ctx context.Context, network, address string) (net.Conn, error)
-
-// probe runs one check. It always opens a new connection, so that it detects a closed port.
-func (t *Target) probe(ctx context.Context, dial Dial) Sample {
-	timeout := cmp.Or(t.Check.Timeout, time.Second)
+// runCheck probes an instance once.
+func runCheck(ctx context.Context, dial netprobe.Dial, t *netprobe.Target, check fleet.NetworkCheck) Sample {
 	start := time.Now()
-	probeCtx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(check.Timeout, time.Second))
 	defer cancel()
-	var err error
 	dialer := &byteCountingDialer{dial: dial}
-	switch t.Check.Kind {
-	case HTTP:
-		err = t.checkHTTP(probeCtx, dialer.Dial)
-	case GRPC:
-		err = t.checkGRPC(probeCtx, dialer.Dial)
-	default:
-		err = t.checkTCP(probeCtx, dialer.Dial)
-	}
+	err := t.Check(ctx, dialer.Dial, check)
 	sample := Sample{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
 	sample.Result, sample.Detail = classifyError(err)
+	sample.connected = !errors.Is(err, netprobe.ErrConnect)
 	return sample
+}
+
+// failureRun tracks a target's consecutive failed probes.
+type failureRun struct {
+	count int
+	since time.Time
+}
+
+// tolerate records a sample, and reports whether it is a failure within the probe's threshold. The
+// threshold is also a time, since probers may run more often than the probe's period. It never covers
+// a failure to connect, which is not caused by a slow request.
+func (r *failureRun) tolerate(s Sample, p fleet.Probe, now time.Time) bool {
+	if s.Result == eligibility.Good {
+		r.count = 0
+		return false
+	}
+	if r.count++; r.count == 1 {
+		r.since = now.Add(-s.Duration)
+	}
+	tolerated := p.FailureThreshold - 1
+	return s.connected && (r.count <= tolerated || now.Sub(r.since) < time.Duration(tolerated)*p.Period)
 }
 
 // byteCountingDialer counts the bytes transferred on the connections that it opens.
 type byteCountingDialer struct {
-	dial  Dial
+	dial  netprobe.Dial
 	bytes atomic.Int64
 }
 
@@ -109,66 +96,4 @@ func classifyError(err error) (eligibility.ProbeResult, string) {
 		return eligibility.TimedOut, "no response before the timeout"
 	}
 	return eligibility.Failed, err.Error()
-}
-
-func (t *Target) checkTCP(ctx context.Context, dial Dial) error {
-	c, err := dial(ctx, "tcp", t.Address)
-	if err != nil {
-		return err
-	}
-	return c.Close()
-}
-
-// instanceHeader optionally identifies the responding instance, which reveals a reused address.
-const instanceHeader = "Fairlead-Instance"
-
-const maxResponseBodyBytes = 4 << 10
-
-func (t *Target) checkHTTP(ctx context.Context, dial Dial) error {
-	path := "/" + strings.TrimPrefix(t.Check.Path, "/")
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.Address+path, nil)
-	if err != nil {
-		return err
-	}
-	req.Header.Set("User-Agent", "fairlead-prober")
-	transport := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: dial}
-	defer transport.CloseIdleConnections()
-	resp, err := transport.RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBodyBytes)); err != nil {
-		return err
-	}
-	if resp.StatusCode < 200 || resp.StatusCode > 399 {
-		return fmt.Errorf("health check returned %s", resp.Status)
-	}
-	if responder := resp.Header.Get(instanceHeader); responder != "" && t.ID != "" && responder != t.ID {
-		return fmt.Errorf("a different instance, %q, responded at this address", responder)
-	}
-	return nil
-}
-
-func (t *Target) checkGRPC(ctx context.Context, dial Dial) error {
-	if err := t.checkTCP(ctx, dial); err != nil { // gRPC does not expose ECONNREFUSED
-		return err
-	}
-	c, err := grpc.NewClient("passthrough:///"+t.Address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableServiceConfig(),
-		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }))
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	resp, err := health.NewHealthClient(c).Check(ctx, &health.HealthCheckRequest{Service: t.Check.Path})
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	if err != nil {
-		return err
-	}
-	if resp.GetStatus() != health.HealthCheckResponse_SERVING {
-		return fmt.Errorf("gRPC health status is %s", resp.GetStatus())
-	}
-	return nil
 }

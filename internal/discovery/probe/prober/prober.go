@@ -7,12 +7,13 @@ import (
 	"cmp"
 	"context"
 	"hash/fnv"
-	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -20,8 +21,8 @@ import (
 // Target is an instance to probe.
 type Target struct {
 	ID       string
-	Address  string // host:port
-	Check    Check
+	Address  string             // host:port
+	Check    fleet.NetworkCheck // a zero Timeout means 1 s
 	Interval time.Duration
 	// SoleProber is true if no other prober has this target. A refused connection is then confirmed by
 	// a second probe.
@@ -35,6 +36,8 @@ type Sample struct {
 	Detail   string // describes a failure
 	Duration time.Duration
 	Bytes    int // approximate network usage
+
+	connected bool // the target accepted the connection
 }
 
 // Config configures a Prober. Report receives each result and is called concurrently.
@@ -43,7 +46,7 @@ type Config struct {
 	Name   string
 	Report func(Sample)
 	// Dial connects to targets. The default is a net.Dialer.
-	Dial Dial
+	Dial netprobe.Dial
 }
 
 // Prober periodically probes a set of targets.
@@ -57,6 +60,8 @@ type Prober struct {
 
 type targetState struct {
 	Target
+	endpoint    *netprobe.Target // immutable
+	failures    failureRun
 	nextProbeAt time.Time
 	staggered   bool // nextProbeAt has been offset to spread probes over the interval
 	inFlight    bool
@@ -66,7 +71,7 @@ type targetState struct {
 // New returns a Prober with no targets.
 func New(cfg Config) *Prober {
 	if cfg.Dial == nil {
-		cfg.Dial = new(net.Dialer).DialContext
+		cfg.Dial = netprobe.DefaultDial
 	}
 	return &Prober{cfg: cfg, targets: map[string]*targetState{}, wake: make(chan struct{}, 1)}
 }
@@ -81,7 +86,10 @@ func (p *Prober) Assign(targets []Target) {
 	for _, t := range targets {
 		state := old[t.ID]
 		if state == nil || state.Address != t.Address {
-			state = &targetState{nextProbeAt: now.Add(p.offset(t))}
+			state = &targetState{
+				endpoint:    &netprobe.Target{ID: t.ID, Address: t.Address, UserAgent: "fairlead-prober"},
+				nextProbeAt: now.Add(p.offset(t)),
+			}
 		} else {
 			delete(old, t.ID)
 			state.staggered = state.staggered && state.Interval == t.Interval
@@ -174,19 +182,21 @@ func (p *Prober) probe(ctx context.Context, state *targetState) {
 	p.mu.Lock()
 	t := state.Target
 	p.mu.Unlock()
-	sample := t.probe(ctx, p.cfg.Dial)
+	sample := runCheck(ctx, p.cfg.Dial, state.endpoint, t.Check)
 	if sample.Result == eligibility.Refused {
 		p.checkOwnNetwork(ctx, state) // the control plane needs these results before the refusal
 	}
 	p.report(ctx, state, sample)
 	if sample.Result == eligibility.Refused && t.SoleProber && retry.Sleep(ctx, confirmDelay) {
-		p.report(ctx, state, t.probe(ctx, p.cfg.Dial))
+		p.report(ctx, state, runCheck(ctx, p.cfg.Dial, state.endpoint, t.Check))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	state.inFlight = false
 	now := time.Now()
 	switch state.nextProbeAt = state.nextProbeAt.Add(state.Interval); {
+	case state.failures.count > 0 && state.failures.count < t.Check.FailureThreshold && sample.connected:
+		state.nextProbeAt = now.Add(min(state.Interval, t.Check.Period) - sample.Duration)
 	case !state.staggered:
 		state.staggered, state.nextProbeAt = true, now.Add(p.offset(state.Target))
 	case state.nextProbeAt.Before(now): // running late; do not burst to catch up
@@ -217,7 +227,7 @@ func (p *Prober) checkOwnNetwork(ctx context.Context, refusedTarget *targetState
 			p.mu.Lock()
 			t := state.Target
 			p.mu.Unlock()
-			p.report(ctx, state, t.probe(ctx, p.cfg.Dial))
+			p.report(ctx, state, runCheck(ctx, p.cfg.Dial, state.endpoint, t.Check))
 		})
 	}
 }
@@ -240,12 +250,13 @@ func (p *Prober) pickNetworkCheckTargets(refusedTarget *targetState) (others []*
 	return others
 }
 
-// report delivers a result unless the probe was canceled or its target was unassigned.
+// report delivers a result unless the probe was canceled, its target was unassigned, or it is a
+// failure within the probe's threshold.
 func (p *Prober) report(ctx context.Context, state *targetState, sample Sample) {
 	p.mu.Lock()
-	gone := state.removed
+	drop := state.removed || state.failures.tolerate(sample, state.Check.Probe, time.Now())
 	p.mu.Unlock()
-	if ctx.Err() == nil && !gone {
+	if ctx.Err() == nil && !drop {
 		p.cfg.Report(sample)
 	}
 }

@@ -16,6 +16,8 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -66,8 +68,8 @@ func TestProbe_FailsIfWrongInstanceResponds(t *testing.T) {
 		want      eligibility.ProbeResult
 	}{{"i1", eligibility.Good}, {"i2", eligibility.Failed}, {"", eligibility.Good}} {
 		responder = x.responder
-		target := Target{ID: "i1", Address: web.Listener.Addr().String(), Check: Check{Kind: HTTP}}
-		if l := target.probe(t.Context(), dial); l.Result != x.want {
+		target := Target{ID: "i1", Address: web.Listener.Addr().String(), Check: fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeHTTP}}}
+		if l := runCheck(t.Context(), dial, &netprobe.Target{ID: target.ID, Address: target.Address}, target.Check); l.Result != x.want {
 			t.Errorf("responder %q: unexpected result %v", x.responder, l)
 		}
 	}
@@ -99,28 +101,28 @@ func TestProbe_Results(t *testing.T) {
 	for _, x := range []struct {
 		name    string
 		address string
-		check   Check
+		check   fleet.Probe
 		want    eligibility.ProbeResult
 	}{
-		{"tcp accepted", at, Check{}, eligibility.Good},
-		{"tcp refused", porttest.Refusing(t).Address(), Check{}, eligibility.Refused},
-		{"http 200", at, Check{Kind: HTTP}, eligibility.Good},
-		{"http 500", at, Check{Kind: HTTP, Path: "/bad"}, eligibility.Failed},
-		{"http refused", porttest.Refusing(t).Address(), Check{Kind: HTTP}, eligibility.Refused},
-		{"http hangs", at, Check{Kind: HTTP, Path: "/slow", Timeout: 100 * time.Millisecond}, eligibility.TimedOut},
-		{"not http", l.Addr().String(), Check{Kind: HTTP}, eligibility.Failed},
-		{"grpc serving", l.Addr().String(), Check{Kind: GRPC}, eligibility.Good},
-		{"grpc not serving", l.Addr().String(), Check{Kind: GRPC, Path: "down"}, eligibility.Failed},
-		{"grpc refused", porttest.Refusing(t).Address(), Check{Kind: GRPC}, eligibility.Refused},
+		{"tcp accepted", at, fleet.Probe{}, eligibility.Good},
+		{"tcp refused", porttest.Refusing(t).Address(), fleet.Probe{}, eligibility.Refused},
+		{"http 200", at, fleet.Probe{Type: fleet.ProbeHTTP}, eligibility.Good},
+		{"http 500", at, fleet.Probe{Type: fleet.ProbeHTTP, Path: "/bad"}, eligibility.Failed},
+		{"http refused", porttest.Refusing(t).Address(), fleet.Probe{Type: fleet.ProbeHTTP}, eligibility.Refused},
+		{"http hangs", at, fleet.Probe{Type: fleet.ProbeHTTP, Path: "/slow", Timeout: 100 * time.Millisecond}, eligibility.TimedOut},
+		{"not http", l.Addr().String(), fleet.Probe{Type: fleet.ProbeHTTP}, eligibility.Failed},
+		{"grpc serving", l.Addr().String(), fleet.Probe{Type: fleet.ProbeGRPC}, eligibility.Good},
+		{"grpc not serving", l.Addr().String(), fleet.Probe{Type: fleet.ProbeGRPC, GRPCService: "down"}, eligibility.Failed},
+		{"grpc refused", porttest.Refusing(t).Address(), fleet.Probe{Type: fleet.ProbeGRPC}, eligibility.Refused},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			target := Target{Address: x.address, Check: x.check}
+			target := Target{Address: x.address, Check: fleet.NetworkCheck{Probe: x.check}}
 			if target.Check.Timeout == 0 {
 				target.Check.Timeout = 10 * time.Second
 			}
-			if l := target.probe(t.Context(), new(net.Dialer).DialContext); l.Result != x.want {
+			if l := runCheck(t.Context(), new(net.Dialer).DialContext, &netprobe.Target{ID: target.ID, Address: target.Address}, target.Check); l.Result != x.want {
 				t.Errorf("%s (%s); want %s", l.Result, l.Detail, x.want)
-			} else if minBytes := map[Kind]int{HTTP: connectBytes + 50, GRPC: 2*connectBytes + 100}[x.check.Kind]; x.want == eligibility.Good && (l.Bytes < max(minBytes, connectBytes) || l.Bytes > 3000) {
+			} else if minBytes := map[fleet.ProbeType]int{fleet.ProbeHTTP: connectBytes + 50, fleet.ProbeGRPC: 2*connectBytes + 100}[x.check.Type]; x.want == eligibility.Good && (l.Bytes < max(minBytes, connectBytes) || l.Bytes > 3000) {
 				t.Errorf("implausible probe size: %d bytes", l.Bytes)
 			}
 		})
@@ -172,9 +174,9 @@ func TestProber_HungTargetDoesNotDelayOthers(t *testing.T) {
 	hung := listener(t) // accepts in the kernel, and never answers
 	healthy := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(healthy.Close)
-	targets := []Target{{ID: "well", Address: healthy.Listener.Addr().String(), Check: Check{Kind: HTTP, Timeout: 10 * time.Second}, Interval: 10 * time.Millisecond}}
+	targets := []Target{{ID: "well", Address: healthy.Listener.Addr().String(), Check: fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeHTTP, Timeout: 10 * time.Second}}, Interval: 10 * time.Millisecond}}
 	for i := range 20 {
-		targets = append(targets, Target{ID: fmt.Sprint(i), Address: hung.Addr().String(), Check: Check{Kind: HTTP, Timeout: 2 * time.Second}, Interval: 10 * time.Millisecond})
+		targets = append(targets, Target{ID: fmt.Sprint(i), Address: hung.Addr().String(), Check: fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeHTTP, Timeout: 2 * time.Second}}, Interval: 10 * time.Millisecond})
 	}
 	_, seen := startProber(t, targets...)
 	for n := 0; n < 5; {

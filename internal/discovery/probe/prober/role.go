@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -40,7 +41,7 @@ type RoleConfig struct {
 	// Connect opens a stream that lasts until ctx is done. See [GRPCConnector].
 	Connect func(ctx context.Context, address string) (Stream, error)
 	Library string               // program name and version, for display
-	Dial    Dial                 // connects to targets; the default is a net.Dialer
+	Dial    netprobe.Dial        // connects to targets; the default is a net.Dialer
 	Logger  *slog.Logger         // optional
 	Metrics *prometheus.Registry // optional
 }
@@ -192,7 +193,7 @@ func (r *Role) applyAssignment(a *pb.ProbeAssignment) error {
 	for _, t := range a.GetTargets() {
 		r.targets[t.GetInstance()] = Target{
 			ID: t.GetId(), Address: t.GetAddress(), Interval: max(t.GetInterval().AsDuration(), minInterval), SoleProber: t.GetSoleProber(),
-			Check: Check{Kind: Kind(t.GetCheck().GetKind()), Path: t.GetCheck().GetPath()},
+			Check: wire.NetworkCheck(t.GetCheck()),
 		}
 	}
 	all := make([]Target, 0, len(r.targets))

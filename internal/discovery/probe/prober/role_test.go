@@ -20,6 +20,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 )
 
 // fakeServers simulates the control-plane replicas.
@@ -100,11 +101,11 @@ func (s *fakeStream) assign(epoch uint64, full bool, targets ...*pb.ProbeTarget)
 }
 
 func newTarget(handle uint32, id string) *pb.ProbeTarget {
-	return &pb.ProbeTarget{Instance: handle, Id: id, Address: id + ":80", Check: &pb.ProbeCheck{Kind: "tcp"}, Interval: durationpb.New(time.Second)}
+	return &pb.ProbeTarget{Instance: handle, Id: id, Address: id + ":80", Interval: durationpb.New(time.Second)}
 }
 
 // fakeDial returns a dialer that connects to every instance except those in refused.
-func fakeDial(refused ...string) Dial {
+func fakeDial(refused ...string) netprobe.Dial {
 	return func(_ context.Context, _, address string) (net.Conn, error) {
 		if slices.Contains(refused, strings.TrimSuffix(address, ":80")) {
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
@@ -115,7 +116,7 @@ func fakeDial(refused ...string) Dial {
 }
 
 // withRole calls f in virtual time with a running Role that has two servers.
-func withRole(t *testing.T, dial Dial, f func(*Role, *fakeServers)) {
+func withRole(t *testing.T, dial netprobe.Dial, f func(*Role, *fakeServers)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		c := &fakeServers{refuse: map[string]bool{}}

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,7 +16,7 @@ import (
 func BenchmarkProbers(b *testing.B) {
 	t := New(Config{
 		Lock: &sync.Mutex{}, Eval: evaluate.New(view.Version{}, view.Epoch{}, 0),
-		ReadyPath: func(string, string) string { return "" }, OnAssigned: func(string) {},
+		ReadinessCheck: func(string, string) (none fleet.NetworkCheck) { return }, OnAssigned: func(string) {},
 	}, nil)
 	for i := range 90 {
 		t.probers[fmt.Sprint("p", i)] = &registeredProber{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}

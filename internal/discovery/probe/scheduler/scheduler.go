@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -66,9 +67,9 @@ type Config struct {
 	Log    *slog.Logger
 	Now    func() time.Time
 
-	Epoch     func() view.Epoch
-	Commit    func(context.Context, []store.Write) error
-	ReadyPath func(service, revision string) string
+	Epoch          func() view.Epoch
+	Commit         func(context.Context, []store.Write) error
+	ReadinessCheck func(service, revision string) fleet.NetworkCheck
 
 	OnAssigned     func(id string)                      // called when an instance's probers change
 	OnAvailability func()                               // called when Scheduler.HasProbers changes

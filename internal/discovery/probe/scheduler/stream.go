@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -37,7 +38,7 @@ type ProbeTarget struct {
 	NumericID  uint32
 	ID         string
 	Address    string
-	Check      eligibility.ProbeCheck
+	Check      *fleet.NetworkCheck // immutable
 	Interval   time.Duration
 	SoleProber bool // no other prober has this target
 }
@@ -277,7 +278,7 @@ func (sc *Scheduler) Describe(id string) string {
 		}
 	}
 	slices.Sort(probers)
-	check := strings.TrimSpace(x.Check.Kind + " " + x.Check.Path)
+	check := strings.TrimSpace(string(x.Check.Type) + " " + x.Check.Path + x.Check.GRPCService)
 	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, check)
 }
 

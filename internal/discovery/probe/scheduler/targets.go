@@ -1,12 +1,14 @@
 package scheduler
 
 import (
+	"reflect"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 const (
@@ -23,10 +25,10 @@ type Target struct {
 	id, zone     string
 	numericID    uint32
 	address      string
-	Check        eligibility.ProbeCheck
-	Interval     time.Duration // baseInterval, shortened during startup or lengthened under traffic
-	baseInterval int           // the health contract's probe interval, in seconds
-	startTick    int64         // when probing started
+	Check        *fleet.NetworkCheck // immutable
+	Interval     time.Duration       // baseInterval, shortened during startup or lengthened under traffic
+	baseInterval int                 // the health contract's probe interval, in seconds
+	startTick    int64               // when probing started
 
 	Probers         []uint32 // numeric IDs of the assigned probers
 	PreviousProbers []uint32 // replaced probers whose results still count
@@ -65,7 +67,7 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 		return
 	}
 	check := sc.checkFor(x, c)
-	if old != nil && !old.stopped && old.address == x.Address && old.Check == check {
+	if old != nil && !old.stopped && old.address == x.Address && reflect.DeepEqual(old.Check, check) {
 		sc.setInterval(old, c.ProbeInterval, sc.cfg.Eval.Now())
 		return
 	}
@@ -96,16 +98,23 @@ func (sc *Scheduler) storedProbers(instance, zone string) (numericIDs []uint32, 
 }
 
 // checkFor returns how to probe an instance. In order of preference, it uses the health contract's
-// check, an HTTP request to the readiness path, or a TCP connection.
-func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) eligibility.ProbeCheck {
+// check, the revision's readiness probe, or a TCP connection.
+func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *fleet.NetworkCheck {
+	check := sc.cfg.ReadinessCheck(x.Service, x.Revision)
 	if c.Check != nil {
-		return *c.Check
+		check.Type, check.Path, check.GRPCService = fleet.ProbeType(c.Check.Kind), c.Check.Path, ""
+		if check.Type == fleet.ProbeGRPC {
+			check.Path, check.GRPCService = "", c.Check.Path
+		}
 	}
-	if path := sc.cfg.ReadyPath(x.Service, x.Revision); path != "" {
-		return eligibility.ProbeCheck{Kind: "http", Path: path}
+	if check.Type == fleet.ProbeHTTP || check.Type == fleet.ProbeGRPC {
+		return &check
 	}
-	return eligibility.ProbeCheck{Kind: "tcp"}
+	return tcpCheck
 }
+
+// tcpCheck is shared by all targets that need only accept a connection.
+var tcpCheck = &fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeTCP}}
 
 // Remove stops probing the instance with the given ID.
 func (sc *Scheduler) Remove(id string) {

@@ -1,0 +1,174 @@
+// Package netprobe runs HTTP, TCP and gRPC probes. Hosts and probers both use it, so that they agree
+// on what a healthy instance is.
+package netprobe
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	health "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+const (
+	// connectTimeout is independent of the probe's timeout, because the kernel accepts connections
+	// even while the program is busy.
+	connectTimeout = time.Second
+	maxBodyBytes   = 4 << 10
+	// instanceHeader optionally identifies the responding instance, which reveals a reused address.
+	instanceHeader = "Fairlead-Instance"
+)
+
+// ErrConnect is wrapped by the error of a probe that could not open a connection.
+var ErrConnect = errors.New("cannot connect")
+
+// Dial opens a connection, as net.Dialer does.
+type Dial func(ctx context.Context, network, address string) (net.Conn, error)
+
+// DefaultDial is a Dial for short-lived connections.
+func DefaultDial(ctx context.Context, network, address string) (net.Conn, error) {
+	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, address)
+}
+
+// Target is an instance to probe. It is safe for concurrent use.
+type Target struct {
+	ID        string // of the instance; optional
+	Address   string // host:port
+	UserAgent string
+
+	acceptedName atomic.Pointer[string] // the host name of the last HTTP probe that passed
+}
+
+// Check runs one probe, until ctx is done, and returns nil if it passes. It always opens a new
+// connection, so that it detects a closed port.
+func (t *Target) Check(ctx context.Context, dial Dial, c fleet.NetworkCheck) error {
+	if c.Type == fleet.ProbeHTTP {
+		return t.checkHTTP(ctx, dial, c)
+	}
+	conn, err := t.connect(ctx, dial)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if c.Type == fleet.ProbeGRPC {
+		return t.checkGRPC(ctx, conn, c)
+	}
+	return nil
+}
+
+func (t *Target) connect(ctx context.Context, dial Dial) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	conn, err := dial(ctx, "tcp", t.Address)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
+	}
+	return conn, nil
+}
+
+// hostNames returns the names to try, in order. It returns at least one.
+func (t *Target) hostNames(c fleet.NetworkCheck) []string {
+	for key, value := range c.Headers {
+		if strings.EqualFold(key, "Host") {
+			return []string{value}
+		}
+	}
+	names := append(slices.Clone(c.HostNames), t.Address)
+	if accepted := t.acceptedName.Load(); accepted != nil {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == *accepted })
+		names = slices.Insert(names, 0, *accepted)
+	}
+	return names
+}
+
+// checkHTTP tries each host name until the instance accepts one. A service's names can change while
+// an instance runs, so the instance may know only some of them.
+func (t *Target) checkHTTP(ctx context.Context, dial Dial, c fleet.NetworkCheck) error {
+	var rejected error
+	for _, name := range t.hostNames(c) {
+		status, err := t.get(ctx, dial, c, name)
+		if err != nil {
+			return err
+		}
+		if status >= 200 && status < 400 {
+			t.acceptedName.Store(&name)
+			return nil
+		}
+		err = fmt.Errorf("GET %s returned %d %s", requestPath(c), status, http.StatusText(status))
+		switch status {
+		case http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusMisdirectedRequest:
+			rejected = cmp.Or(rejected, fmt.Errorf("%w for host %s", err, name))
+		default:
+			return err
+		}
+	}
+	return rejected
+}
+
+func requestPath(c fleet.NetworkCheck) string { return "/" + strings.TrimPrefix(c.Path, "/") }
+
+// get sends one request and returns the response's status code.
+func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostName string) (int, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.Address+requestPath(c), nil)
+	if err != nil {
+		return 0, err
+	}
+	req.Host = hostName
+	req.Header.Set("User-Agent", t.UserAgent)
+	req.Header.Set("Accept", "*/*")
+	for key, value := range c.Headers {
+		req.Header.Set(key, value)
+	}
+	conn, err := t.connect(ctx, dial)
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	transport := &http.Transport{
+		DisableKeepAlives: true, DisableCompression: true, Protocols: new(http.Protocols),
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+	}
+	transport.Protocols.SetHTTP1(!c.HTTP2)
+	transport.Protocols.SetUnencryptedHTTP2(c.HTTP2)
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	if responder := resp.Header.Get(instanceHeader); responder != "" && t.ID != "" && responder != t.ID {
+		return 0, fmt.Errorf("a different instance, %q, responded at this address", responder)
+	}
+	_, err = io.Copy(io.Discard, io.LimitReader(resp.Body, maxBodyBytes))
+	return resp.StatusCode, err
+}
+
+func (t *Target) checkGRPC(ctx context.Context, conn net.Conn, c fleet.NetworkCheck) error {
+	client, err := grpc.NewClient("passthrough:///"+t.Address,
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableServiceConfig(),
+		grpc.WithAuthority(t.hostNames(c)[0]), grpc.WithUserAgent(t.UserAgent),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return conn, nil }))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	resp, err := health.NewHealthClient(client).Check(ctx, &health.HealthCheckRequest{Service: c.GRPCService})
+	if err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+	if resp.GetStatus() != health.HealthCheckResponse_SERVING {
+		return fmt.Errorf("gRPC health status is %s", resp.GetStatus())
+	}
+	return nil
+}
