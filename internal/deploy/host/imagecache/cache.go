@@ -1,0 +1,170 @@
+// Package imagecache downloads container images and stores their layers unpacked, ready for overlayfs.
+// Images share layers. A file or directory gets its final name only after its content is on disk, so
+// whatever has a final name after a crash is complete:
+//
+//	images/DIGEST       an image's configuration and layer digests; modified at each use
+//	layers/DIGEST/fs    a layer's files
+//	layers/DIGEST/info  its size
+//	tmp/                layers that are being unpacked or deleted
+package imagecache
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"golang.org/x/sync/singleflight"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+// DefaultMaxBytes is the default size limit of a cache.
+const DefaultMaxBytes = 10 << 30
+
+const (
+	dirImages = "images"
+	dirLayers = "layers"
+	dirTemp   = "tmp"
+	layerFS   = "fs"
+	layerMeta = "info"
+)
+
+// Config configures a [Cache].
+type Config struct {
+	// Dir is created at the first download.
+	Dir string
+	// MaxBytes is the size above which unused images are deleted. Zero means [DefaultMaxBytes].
+	MaxBytes int64
+	Registry image.Client
+	IDs      userns.Mapping
+	// InUse returns the digests of the images that must not be deleted.
+	InUse func() map[string]bool
+	Log   *slog.Logger
+}
+
+// Cache is a host's image store. It is safe for concurrent use.
+type Cache struct {
+	cfg        Config
+	ctx        context.Context // ends downloads
+	metrics    metrics
+	imagePulls singleflight.Group
+	layerPulls singleflight.Group
+	syncFS     func(dir string) error
+
+	// mu makes eviction atomic with respect to lookups and to the start of a download.
+	mu      sync.Mutex
+	pulling map[*record]bool // images whose layers are being downloaded
+}
+
+// Image is a complete image on disk.
+type Image struct {
+	Config v1.Config
+	// Layers lists the directories to merge, topmost first.
+	Layers []string
+}
+
+// record is the stored form of an image.
+type record struct {
+	Config v1.Config `json:"config"`
+	Layers []string  `json:"layers"` // digests, lowest first
+}
+
+// Open returns the cache in cfg.Dir, and deletes interrupted downloads. Downloads stop when ctx is done.
+func Open(ctx context.Context, cfg Config) *Cache {
+	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, DefaultMaxBytes)
+	c := &Cache{cfg: cfg, ctx: ctx, metrics: newMetrics(), syncFS: syncFS, pulling: map[*record]bool{}}
+	leftovers, _ := os.ReadDir(c.path(dirTemp)) // absent until the first download
+	for _, entry := range leftovers {
+		c.discard(c.path(dirTemp, entry.Name()))
+	}
+	return c
+}
+
+// CredentialsFunc returns the credentials for a download.
+type CredentialsFunc func(context.Context) (image.Credentials, error)
+
+// Get returns the image that ref pins, downloading it if necessary. The download continues after ctx is
+// done, so that a later call does not start over. The error is [errcode.Invalid] if the image or the
+// credentials are unusable, and [errcode.Exhausted] if the disk is full.
+func (c *Cache) Get(ctx context.Context, ref service.Container, credentials CredentialsFunc) (Image, error) {
+	if service.CheckDigest(ref.Digest) != nil {
+		return Image{}, errcode.New(errcode.Invalid, "", "image %s has no valid digest", ref.Image)
+	}
+	if img, err := c.lookup(ref.Digest); err == nil {
+		return img, nil
+	}
+	done := c.imagePulls.DoChan(ref.PinnedImage()+" "+ref.PullSecret, func() (any, error) {
+		return nil, c.pull(ref, credentials)
+	})
+	select {
+	case <-ctx.Done():
+		return Image{}, errcode.New(errcode.Timeout, "", "image %s is still being pulled", ref.Image)
+	case res := <-done:
+		if res.Err != nil {
+			return Image{}, fmt.Errorf("cannot pull image %s: %w", ref.Image, res.Err)
+		}
+		return c.lookup(ref.Digest)
+	}
+}
+
+// lookup returns a cached image and marks it as used. It fails if any part is missing.
+func (c *Cache) lookup(digest string) (Image, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	rec, err := readJSON[record](c.path(dirImages, digest))
+	if err != nil {
+		return Image{}, err
+	}
+	img := Image{Config: rec.Config}
+	for _, layer := range slices.Backward(rec.Layers) {
+		info, err := c.layerInfo(layer)
+		if err != nil {
+			return Image{}, err
+		}
+		// overlayfs rejects a repeated layer, and only its topmost occurrence has an effect.
+		if dir := c.path(dirLayers, layer, layerFS); !slices.Contains(img.Layers, dir) {
+			img.Layers = append(img.Layers, dir)
+		}
+		if info.Opaque {
+			break
+		}
+	}
+	return img, os.Chtimes(c.path(dirImages, digest), time.Time{}, time.Now())
+}
+
+func (c *Cache) layerInfo(digest string) (layerInfo, error) {
+	return readJSON[layerInfo](c.path(dirLayers, digest, layerMeta))
+}
+
+func (c *Cache) path(elem ...string) string { return filepath.Join(c.cfg.Dir, filepath.Join(elem...)) }
+
+// discard deletes temporary files. If it fails, the next [Open] tries again.
+func (c *Cache) discard(dir string) {
+	if err := userns.RemoveAll(dir); err != nil {
+		c.cfg.Log.Warn("cannot delete temporary image files", "error", err)
+	}
+}
+
+func readJSON[T any](path string) (v T, err error) {
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &v)
+	}
+	return v, err
+}
+
+func writeJSON(path string, v any) error {
+	return fsutil.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
+}

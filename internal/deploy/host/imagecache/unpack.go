@@ -1,0 +1,80 @@
+package imagecache
+
+import (
+	"archive/tar"
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path"
+	"path/filepath"
+	"syscall"
+
+	"github.com/opencontainers/umoci/oci/layer"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const (
+	whiteoutPrefix = ".wh."
+	opaqueWhiteout = ".wh..wh..opq"
+	blockSize      = 4096 // for estimating disk usage
+)
+
+type unpackRequest struct {
+	Dir       string
+	SingleID  bool // all files belong to root
+	UserXattr bool // see [userns.Mapping.UserXattr]
+}
+
+// layerInfo describes an unpacked layer.
+type layerInfo struct {
+	Bytes int64 `json:"bytes"`
+	// Opaque is true if the layer hides all layers below it, which overlayfs cannot represent.
+	Opaque bool `json:"opaque,omitempty"`
+}
+
+var unpack = userns.Func[unpackRequest, layerInfo]{Name: "fairlead-unpack", Body: unpackLayer}
+
+func init() { unpack.Serve() }
+
+// unpackLayer extracts a tar archive into a new directory, in the format of an overlayfs layer.
+func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err error) {
+	if err := os.Mkdir(req.Dir, 0o755); err != nil {
+		return info, err
+	}
+	// Confine the process, so that safety does not depend on the extractor's handling of links.
+	if err := cmp.Or(syscall.Chroot(filepath.Dir(req.Dir)), os.Chdir("/")); err != nil {
+		return info, err
+	}
+	root := "/" + filepath.Base(req.Dir)
+	format := layer.OverlayfsRootfs{UserXattr: req.UserXattr}
+	extractor := layer.NewTarExtractor(&layer.UnpackOptions{OnDiskFormat: format})
+	for entries := tar.NewReader(archive); ; {
+		hdr, err := entries.Next()
+		switch {
+		case errors.Is(err, io.EOF):
+			_, err = io.Copy(io.Discard, archive) // the sender verifies the digest at the end of the stream
+			return info, err
+		case err != nil:
+			return info, errcode.New(errcode.Invalid, "", "invalid archive: %w", err)
+		case escapes(hdr.Name) || hdr.Typeflag == tar.TypeLink && escapes(hdr.Linkname):
+			return info, errcode.New(errcode.Invalid, "", "entry %q points outside the image", hdr.Name)
+		case hdr.Typeflag == tar.TypeChar || hdr.Typeflag == tar.TypeBlock || hdr.Typeflag == tar.TypeXGlobalHeader:
+			continue // runc provides /dev
+		case req.SingleID:
+			hdr.Uid, hdr.Gid = 0, 0
+		}
+		info.Bytes += (hdr.Size/blockSize + 1) * blockSize
+		info.Opaque = info.Opaque || path.Join("/", hdr.Name) == "/"+opaqueWhiteout
+		if err := extractor.UnpackEntry(root, hdr, entries); err != nil {
+			return info, errcode.New(errcode.Invalid, "", "cannot extract %q: %w", hdr.Name, err)
+		}
+	}
+}
+
+// escapes reports whether an entry's name, or the file that it hides, is outside the layer.
+func escapes(name string) bool {
+	return !filepath.IsLocal("./"+name) || path.Base(name) == whiteoutPrefix+".."
+}

@@ -1,0 +1,160 @@
+// Package image is the container registry client of the control plane, which resolves tags to digests,
+// and of hosts, which download images by digest.
+package image
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// Reasons of the errors that a [Client] returns.
+const (
+	ReasonNotFound      = "ImageNotFound"
+	ReasonAccessDenied  = "RegistryAccessDenied"
+	ReasonUnreachable   = "RegistryUnreachable"
+	ReasonWrongPlatform = "ImagePlatformMismatch"
+)
+
+const (
+	// resolveTimeout is short enough for the error to reach the client before its request times out.
+	resolveTimeout = 8 * time.Second
+	maxConfigBytes = 4 << 20
+)
+
+// Client accesses registries. The zero value is ready to use.
+type Client struct {
+	// Insecure lists the registries, as HOST[:PORT], that may use plain HTTP. Loopback addresses
+	// always may.
+	Insecure []string
+}
+
+// Resolve returns the digest of the image or multi-platform index that reference names.
+func (c Client) Resolve(ctx context.Context, reference string, creds Credentials) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	desc, err := c.get(ctx, reference, creds)
+	if err != nil {
+		return "", fmt.Errorf("cannot resolve image %s: %w", reference, err)
+	}
+	return desc.Digest.String(), nil
+}
+
+// Open returns the variant of an image that can run on this machine. Its layers are downloaded when
+// they are read, until ctx is done.
+func (c Client) Open(ctx context.Context, reference string, creds Credentials) (v1.Image, error) {
+	desc, err := c.get(ctx, reference, creds)
+	if err != nil {
+		return nil, err
+	}
+	if desc.MediaType.IsIndex() {
+		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest))
+		if err != nil || !slices.ContainsFunc(index.Manifests, func(d v1.Descriptor) bool { return runsHere(d.Platform) }) {
+			return nil, wrongPlatform()
+		}
+	}
+	img, err := desc.Image()
+	if err != nil {
+		return nil, classify(err)
+	}
+	if m, err := img.Manifest(); err != nil || m.Config.Size < 0 || m.Config.Size > maxConfigBytes {
+		return nil, errcode.New(errcode.Invalid, "", "its manifest is invalid")
+	}
+	config, err := img.ConfigFile()
+	if err != nil {
+		return nil, classify(err)
+	}
+	if !runsHere(config.Platform()) {
+		return nil, wrongPlatform()
+	}
+	return img, nil
+}
+
+var localPlatform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
+
+func runsHere(p *v1.Platform) bool { return p == nil || p.Satisfies(localPlatform) }
+
+func wrongPlatform() error {
+	err := errcode.New(errcode.Invalid, "", "it was not built for this host's platform, %s", localPlatform)
+	err.Reason = ReasonWrongPlatform
+	return err
+}
+
+func (c Client) get(ctx context.Context, reference string, creds Credentials) (*remote.Descriptor, error) {
+	ref, err := name.ParseReference(reference)
+	if err == nil && c.allowsHTTP(ref.Context().RegistryStr()) {
+		ref, err = name.ParseReference(reference, name.Insecure)
+	}
+	if err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "use [REGISTRY/]NAME[:TAG] with a lower-case name", err)
+	}
+	auth, err := creds.authenticator(ctx, ref.Context())
+	if err != nil {
+		return nil, err
+	}
+	desc, err := remote.Get(ref, remote.WithContext(ctx), remote.WithAuth(auth), remote.WithPlatform(localPlatform),
+		remote.WithTransport(requireTLS{c}), remote.WithUserAgent("fairlead"))
+	if err != nil {
+		return nil, classify(err)
+	}
+	return desc, nil
+}
+
+func (c Client) allowsHTTP(hostPort string) bool {
+	host := (&url.URL{Host: hostPort}).Hostname()
+	ip, _ := netip.ParseAddr(host)
+	return ip.IsLoopback() || strings.EqualFold(host, "localhost") || slices.Contains(c.Insecure, hostPort)
+}
+
+var errPlainHTTP = errors.New("plain HTTP is not allowed")
+
+// requireTLS enforces [Client.Insecure]. On its own, the registry library falls back to plain HTTP
+// for every private address.
+type requireTLS struct{ client Client }
+
+func (t requireTLS) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.URL.Scheme != "https" && !t.client.allowsHTTP(req.URL.Host) {
+		return nil, errPlainHTTP
+	}
+	return remote.DefaultTransport.RoundTrip(req)
+}
+
+// classify adds a code, reason and hint to the error of a registry request.
+func classify(err error) error {
+	status := 0
+	if response, ok := errors.AsType[*transport.Error](err); ok {
+		status = response.StatusCode
+	}
+	switch status {
+	case http.StatusNotFound:
+		return &errcode.Error{
+			Code: errcode.Invalid, Reason: ReasonNotFound, Message: "the registry has no such image",
+			Hint: "check the name and tag, and that the image was pushed",
+		}
+	case http.StatusUnauthorized, http.StatusForbidden:
+		return &errcode.Error{
+			Code: errcode.Invalid, Reason: ReasonAccessDenied,
+			Message: "the registry denied access: the credentials are missing or wrong, or the image does not exist",
+			Hint:    "store credentials with `fairlead secret set-registry NAME`, then deploy with --pull-secret NAME",
+		}
+	}
+	return &errcode.Error{
+		Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(),
+		Hint: "check the registry's address; if it has no TLS, start the control plane and hosts with --insecure-registry",
+	}
+}

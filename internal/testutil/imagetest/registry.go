@@ -1,0 +1,101 @@
+// Package imagetest builds container images from local files and serves them from docker-registry.
+package imagetest
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-containerregistry/pkg/authn"
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+)
+
+// The account that a private registry accepts.
+const (
+	Username = "deployer"
+	Password = "correct-horse"
+)
+
+// Registry is a running docker-registry.
+type Registry struct {
+	// Address is "127.0.0.1:PORT".
+	Address string
+	// Stop stops the registry before the end of the test.
+	Stop func()
+}
+
+// StartRegistry starts a registry that needs no credentials.
+func StartRegistry(t testing.TB) *Registry {
+	t.Helper()
+	return start(t, "")
+}
+
+// StartPrivateRegistry starts a registry that requires [Username] and [Password].
+func StartPrivateRegistry(t testing.TB) *Registry {
+	t.Helper()
+	hash, err := bcrypt.GenerateFromPassword([]byte(Password), bcrypt.MinCost)
+	check(t, err)
+	file := filepath.Join(t.TempDir(), "htpasswd")
+	check(t, os.WriteFile(file, fmt.Appendf(nil, "%s:%s\n", Username, hash), 0o600))
+	return start(t, fmt.Sprintf("auth: {htpasswd: {realm: test, path: %q}}", file))
+}
+
+func start(t testing.TB, extraConfig string) *Registry {
+	t.Helper()
+	dir, address := t.TempDir(), porttest.Free(t)
+	file := filepath.Join(dir, "config.yml")
+	const config = "version: 0.1\nstorage: {filesystem: {rootdirectory: %q}}\nhttp: {addr: %q}\n%s\n"
+	check(t, os.WriteFile(file, fmt.Appendf(nil, config, dir, address, extraConfig), 0o600))
+	cmd := exec.Command("docker-registry", "serve", file)
+	check(t, cmd.Start())
+	stop := sync.OnceFunc(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
+	t.Cleanup(stop)
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		conn, err := net.Dial("tcp", address)
+		if err == nil {
+			conn.Close()
+			return &Registry{Address: address, Stop: stop}
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("docker-registry did not start: %v", err)
+		}
+	}
+}
+
+// Manifest is a [v1.Image] or a [v1.ImageIndex].
+type Manifest interface {
+	remote.Taggable
+	Digest() (v1.Hash, error)
+}
+
+// Push uploads an image under a name such as "web:1", and returns its full reference and digest.
+func (r *Registry) Push(t testing.TB, nameAndTag string, m Manifest) service.Container {
+	t.Helper()
+	ref, err := name.ParseReference(r.Address + "/" + nameAndTag)
+	check(t, err)
+	check(t, remote.Push(ref, m, remote.WithAuth(&authn.Basic{Username: Username, Password: Password})))
+	digest, err := m.Digest()
+	check(t, err)
+	return service.Container{Image: ref.String(), Digest: digest.String()}
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
