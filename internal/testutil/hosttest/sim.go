@@ -90,6 +90,7 @@ type simHost struct {
 	leaving             bool                // graceful shutdown has started
 	left                bool                // graceful shutdown has finished
 	unschedulableReason string
+	memoryBytes         int64
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
@@ -152,6 +153,7 @@ func (s *Sim) States() []fleet.HostState {
 
 func (h *simHost) state() fleet.HostState {
 	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
+	st.MemoryBytes = h.memoryBytes
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
 		st.Instances = slices.Clone(h.lastReport)

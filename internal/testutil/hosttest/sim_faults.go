@@ -70,6 +70,11 @@ func (s *Sim) SetUnschedulable(hostName, reason string) {
 	s.updateHost(hostName, func(h *simHost) { h.unschedulableReason = reason })
 }
 
+// SetMemory sets the number of bytes that instances may reserve on a host.
+func (s *Sim) SetMemory(hostName string, bytes int64) {
+	s.updateHost(hostName, func(h *simHost) { h.memoryBytes = bytes })
+}
+
 // KilledOnRelease returns the IDs of instances that died because the controller wrongly considered
 // their host empty and let it shut down.
 func (s *Sim) KilledOnRelease() []string {

@@ -1,0 +1,91 @@
+package controller_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+const gibibyte = 1 << 30
+
+// deployLimited deploys a release whose instances each reserve 1 GiB.
+func (r *fixture) deployLimited(name, release string, instances int, handover string) {
+	r.write(name, func(d *service.Desired) {
+		d.Instances, d.Template.Command, d.Template.Handover = instances, []string{release}, handover
+		d.Template.Resources.MemoryBytes = gibibyte
+	})
+}
+
+func TestPlacement_FillsHostsUpToTheirMemory(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", 1*gibibyte)
+		r.hosts.SetMemory("b", 3*gibibyte)
+		r.start(options{})
+		r.deployLimited("hello", "v1", 4, "")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		if a, b := r.liveOn("a", "hello-00001"), r.liveOn("b", "hello-00001"); a != 1 || b != 3 {
+			t.Errorf("instances on a and b = %d and %d, want 1 and 3", a, b)
+		}
+		r.deployLimited("other", "v1", 1, "")
+		time.Sleep(time.Minute)
+		if n := len(r.live("other-00001")); n != 0 {
+			t.Fatalf("%d instances started on full hosts", n)
+		}
+		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
+		r.awaitServing(10*time.Minute, "other", "other-00001")
+	})
+}
+
+func TestPlacement_ConcurrentDeploysDoNotShareMemory(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", 2*gibibyte)
+		r.hosts.SetMemory("b", 2*gibibyte)
+		for i := range 8 {
+			r.deployLimited(fmt.Sprint("s", i), "v1", 1, "")
+		}
+		r.start(options{})
+		time.Sleep(2 * time.Minute)
+		for _, host := range []string{"a", "b"} {
+			n := 0
+			for i := range 8 {
+				n += r.liveOn(host, fmt.Sprintf("s%d-00001", i))
+			}
+			if n != 2 {
+				t.Errorf("host %s runs %d instances, want 2", host, n)
+			}
+		}
+	})
+}
+
+func TestPlacement_StandbyRevisionGivesUpItsMemory(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", 2*gibibyte)
+		r.hosts.SetMemory("b", 2*gibibyte)
+		r.start(options{warm: time.Hour})
+		for i := 1; i <= 3; i++ {
+			r.deployLimited("hello", fmt.Sprint("v", i), 2, "")
+			r.awaitServing(10*time.Second, "hello", fmt.Sprintf("hello-%05d", i))
+			time.Sleep(2 * time.Minute)
+		}
+		if n := len(r.live("hello-00002")); n != 2 {
+			t.Fatalf("standby instances = %d, want 2 while there is memory for them", n)
+		}
+		r.deployLimited("other", "v1", 2, "")
+		r.awaitServing(10*time.Second, "other", "other-00001")
+		r.within(time.Minute, "the standby stops", func() bool { return len(r.live("hello-00002")) == 0 })
+	})
+}
+
+func TestPlacement_ExclusiveHandoverReusesMemory(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", gibibyte)
+		r.hosts.SetMemory("b", gibibyte)
+		r.start(options{})
+		for i := 1; i <= 2; i++ {
+			r.deployLimited("hello", fmt.Sprint("v", i), 2, service.HandoverExclusive)
+			r.awaitServing(time.Minute, "hello", fmt.Sprintf("hello-%05d", i))
+		}
+	})
+}
