@@ -139,33 +139,38 @@ func (a *artifact) fileChangedError() error {
 	return errcode.New(errcode.Invalid, "wait until the file is completely written, then deploy again", "%s changed while it was being read; nothing was deployed", a.path)
 }
 
-// upload sends the artifact unless the server already has it. The server verifies the digest.
+// upload sends an executable unless the server already has it.
 func (inv *invocation) upload(cl *client, a *artifact) error {
-	has, err := cl.HasArtifact(inv.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: a.digest}))
-	if err != nil {
+	header := &fairleadv1.ArtifactHeader{Digest: a.digest, Size: a.state.size, FileName: a.path}
+	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
+		state, err := a.readChunks(send)
+		if err == nil && state != a.state {
+			return a.fileChangedError()
+		}
+		return err
+	})
+}
+
+// uploadIfAbsent uploads the chunks that produce sends, unless the server already has the artifact.
+// The server discards an upload that does not match the header.
+func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHeader, produce func(send func([]byte) error) error) error {
+	has, err := cl.HasArtifact(inv.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: header.GetDigest()}))
+	if err != nil || has.Msg.GetPresent() {
 		return apiError(err)
 	}
-	if has.Msg.GetPresent() {
-		return nil
-	}
 	s := cl.UploadArtifact(inv.ctx)
-	header := &fairleadv1.ArtifactHeader{Digest: a.digest, Size: a.state.size, FileName: a.path}
 	err = s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Header{Header: header}})
-	var state fileState
 	if err == nil {
-		state, err = a.readChunks(func(b []byte) error {
+		err = produce(func(b []byte) error {
 			return s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Chunk{Chunk: b}})
 		})
 	}
 	// If the server closed the stream, its response has the real error.
 	if _, closeErr := s.CloseAndReceive(); closeErr != nil && (err == nil || errors.Is(err, io.EOF)) {
-		return apiError(closeErr)
+		err = closeErr
 	}
-	if err != nil {
-		return apiError(err)
+	if isUnreachable(err) {
+		return fmt.Errorf("the upload was interrupted, and nothing was deployed: %w", err)
 	}
-	if state != a.state {
-		return a.fileChangedError()
-	}
-	return nil
+	return apiError(err)
 }

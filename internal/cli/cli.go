@@ -72,6 +72,7 @@ type commands struct {
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
 	Rollout  rolloutCmd  `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
+	Secret   secretCmd   `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
 	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
 	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`

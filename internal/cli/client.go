@@ -35,6 +35,7 @@ const (
 type client struct {
 	fairleadv1connect.ServiceAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
+	secrets  fairleadv1connect.SecretAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
@@ -114,6 +115,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
+		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
 		close:                     t.CloseIdleConnections,
 	}

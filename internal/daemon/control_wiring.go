@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -31,6 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -49,7 +52,9 @@ func (c *controlRole) wireComponents() {
 		Name: "fairlead_control_rejected_reports_total", Help: "Status reports rejected because the instance is not assigned to the reporting host.",
 	}, []string{"host"})
 	c.p.ops.Registry().MustRegister(rejected)
+	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
+		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),
 		Signer: c.ca, OnRejectedInstance: func(host string) { rejected.WithLabelValues(host).Inc() },
 		PeerName: peerName, Logger: c.p.log.With("component", "attach"), OpenArtifact: c.openArtifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
@@ -109,8 +114,8 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
-		Drills: c.drills,
-		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
+		Drills: c.drills, Secrets: secrets,
+		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
 		Leader:    status.Reader{Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
@@ -236,6 +241,17 @@ type verdictAdapter struct{ *engine.Engine }
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
+}
+
+// newSecretFetchCounter registers the metric for hosts' requests for secrets, and returns a function
+// that counts one.
+func newSecretFetchCounter(r *prometheus.Registry) func(error) {
+	fetches := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_control_secret_fetches_total",
+		Help: "Requests for secrets by hosts, by result: ok or an error code.",
+	}, []string{"result"})
+	r.MustRegister(fetches)
+	return func(err error) { fetches.WithLabelValues(cmp.Or(string(errcode.CodeOf(err)), "ok")).Inc() }
 }
 
 // newDenialCounter registers the metric for requests that a service's access policy denies.

@@ -1,4 +1,5 @@
-// Package artifact stores uploaded executables and deletes those that are no longer referenced.
+// Package artifact stores uploaded executables and source archives, and deletes those that are no
+// longer referenced.
 package artifact
 
 import (
@@ -12,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -46,17 +48,32 @@ func (s *Store) PauseGC() (resume func()) {
 	return s.gcMu.RUnlock
 }
 
-// CheckUploaded returns an error unless the artifact is stored. An empty digest is accepted.
-func (s *Store) CheckUploaded(ctx context.Context, digest string) error {
-	if digest == "" {
+// CheckUploaded returns an error unless t's artifacts are stored, and its source archive is valid and
+// contains the paths that t refers to.
+func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
+	for _, digest := range t.Artifacts() {
+		_, err := s.Bucket.Stat(ctx, BlobName(digest))
+		if errors.Is(err, bucket.ErrNotFound) {
+			return errcode.New(errcode.Invalid, "use `fairlead deploy` to upload it",
+				"artifact %s has not been uploaded", digest)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if t.Source == "" {
 		return nil
 	}
-	_, err := s.Bucket.Stat(ctx, BlobName(digest))
-	if errors.Is(err, bucket.ErrNotFound) {
-		return errcode.New(errcode.Invalid, "use `fairlead deploy` to upload the file",
-			"artifact %s has not been uploaded", digest)
+	archive, _, err := s.Bucket.Open(ctx, BlobName(t.Source))
+	if err != nil {
+		return err
 	}
-	return err
+	defer archive.Close()
+	index, err := sourcedir.Scan(ctx, archive)
+	if err != nil {
+		return err
+	}
+	return index.CheckPaths(t.Dir, t.SourceCommand())
 }
 
 // Has reports whether an artifact is stored, and if so postpones its garbage collection.
@@ -132,9 +149,8 @@ func (s *Store) Authorize(ctx context.Context, host, digest string) error {
 	if err != nil {
 		return err
 	}
-	onHost := func(s service.Slot) bool { return s.Host == host }
 	for _, r := range revisions {
-		if r.Template.Artifact == digest && slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), onHost) {
+		if slices.Contains(r.Template.Artifacts(), digest) && r.AssignedTo(host) {
 			return nil
 		}
 	}

@@ -77,14 +77,18 @@ func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) 
 		return nil, err
 	}
 	for _, d := range desired {
-		referenced[d.Template.Artifact] = true
+		for _, digest := range d.Template.Artifacts() {
+			referenced[digest] = true
+		}
 	}
 	revisions, err := records.ListStrict[service.Revision](ctx, s.Records, service.KindRevision)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range revisions {
-		referenced[r.Template.Artifact] = true
+		for _, digest := range r.Template.Artifacts() {
+			referenced[digest] = true
+		}
 	}
 	return referenced, nil
 }

@@ -60,13 +60,19 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
+	if c.newState.Template, err = w.Secrets.Resolve(ctx, c.newState.Template); err != nil {
+		return Result{}, err
+	}
+	if err := w.Secrets.Claim(ctx, &c.Tx, c.newState.Template); err != nil {
+		return Result{}, err
+	}
 	if err := setTraffic(&c.newState, d, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := c.newState.CheckExclusive(catalog, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := w.Artifacts.CheckUploaded(ctx, c.newState.Template.Artifact); err != nil {
+	if err := w.Artifacts.CheckUploaded(ctx, c.newState.Template); err != nil {
 		return Result{}, err
 	}
 	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
@@ -124,11 +130,14 @@ func targetsLatestRevision(t service.Target) bool {
 
 func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 	text := fmt.Sprintf("%s is already up to date; nothing was changed (use --force to create a new revision)", catalog.Latest)
-	if d.Template.Dir != "" {
-		text += fmt.Sprintf("; changes to files in %s are not detected and need --force", d.Template.Dir)
+	if usesHostDir(d.Template) {
+		text += fmt.Sprintf("; changes to files in %s are not detected unless you deploy them with --source", d.Template.Dir)
 	}
 	return text
 }
+
+// usesHostDir reports whether instances run in an existing directory on their host.
+func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired) []string {
@@ -136,8 +145,8 @@ func deployNotes(d service.Desired) []string {
 	if pinned := d.PinnedTrafficText(); pinned != "" {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
-	if d.Template.Dir != "" {
-		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; after changing them, deploy with --force")
+	if usesHostDir(d.Template) {
+		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; to upload them for other hosts and rollbacks, use --source instead of --dir")
 	}
 	return notes
 }

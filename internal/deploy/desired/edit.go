@@ -93,11 +93,15 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 				choice.Warm = false
 			}
 		}
+		next = service.Rollback(*c.oldState, s.catalog, choice, s.revisions)
+		if err := w.Secrets.Claim(ctx, &c.Tx, next.Template); err != nil {
+			return next, errcode.New(errcode.CodeOf(err), "choose another revision with --to, or deploy again",
+				"cannot roll back to %s: %w", choice.Revision, err)
+		}
 		if o.DryRun {
 			return *c.oldState, nil
 		}
 		c.action += " to " + choice.Revision + " (" + choice.Reason + ")"
-		next = service.Rollback(*c.oldState, s.catalog, choice, s.revisions)
 		return next, next.Validate()
 	})
 	return generation, choice, err

@@ -12,6 +12,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -27,6 +28,7 @@ type Writer struct {
 	Store     store.Store
 	State     *state.Reader
 	Artifacts *artifact.Store
+	Secrets   *secret.Store
 }
 
 // Request identifies the service to change and the author of the change.

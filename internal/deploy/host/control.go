@@ -201,6 +201,26 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.W
 	}
 }
 
+// fetchSecret reads values of a secret from the leader.
+func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+	conn := c.leaderConn.Load()
+	if conn == nil {
+		return nil, errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
+	}
+	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
+	resp, err := pb.NewHostControlServiceClient(conn).FetchSecret(ctx, req)
+	return resp.GetValues(), errcode.FromGRPC(err)
+}
+
+// pullCredentials returns the Docker config.json file in the latest version of a pull secret.
+func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byte, error) {
+	values, err := c.fetchSecret(ctx, service.SecretSelector{Name: name})
+	if err != nil {
+		return nil, fmt.Errorf("cannot fetch pull secret %s: %w", name, err)
+	}
+	return values.RegistryCredentials(name)
+}
+
 // minFreeBytes is the free disk space that a host needs to accept new instances.
 const minFreeBytes = 16 << 20
 

@@ -65,13 +65,24 @@ func InitRoleDir(dir string) error {
 	return fsutil.WriteFile(filepath.Join(dir, MarkerFile), fmt.Appendf(nil, "%d\n", Version))
 }
 
-// checkRoleDir verifies dir's data format version. It returns fs.ErrNotExist if dir is unused.
-func checkRoleDir(dir string) error {
-	// Look for state before reading the marker: a concurrent first start writes the marker first.
-	used := slices.ContainsFunc([]string{"lock", "gateway.lock", "routes", "slots"}, func(name string) bool {
+// IsRoleDir reports whether a role keeps its state in dir.
+func IsRoleDir(dir string) bool {
+	content, _ := os.ReadFile(filepath.Join(dir, MarkerFile))
+	_, err := strconv.Atoi(strings.TrimSpace(string(content)))
+	return err == nil && hasState(dir)
+}
+
+func hasState(dir string) bool {
+	return slices.ContainsFunc([]string{"lock", "gateway.lock", "routes", "slots"}, func(name string) bool {
 		_, err := os.Lstat(filepath.Join(dir, name))
 		return err == nil
 	})
+}
+
+// checkRoleDir verifies dir's data format version. It returns fs.ErrNotExist if dir is unused.
+func checkRoleDir(dir string) error {
+	// Look for state before reading the marker: a concurrent first start writes the marker first.
+	used := hasState(dir)
 	marker := filepath.Join(dir, MarkerFile)
 	content, err := os.ReadFile(marker)
 	if used && errors.Is(err, fs.ErrNotExist) {

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -68,6 +69,7 @@ type Leader interface {
 type Config struct {
 	Store     store.Store
 	Bucket    bucket.Bucket
+	Secrets   *secret.Store
 	Hosts     state.HostLister
 	Gateways  state.GatewayLister
 	Logs      Logs
@@ -156,6 +158,7 @@ type API struct {
 	Resolver   *ResolveAPI
 
 	services  *serviceAPI
+	secrets   *secretAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -185,16 +188,17 @@ func New(c Config) *API {
 			return ok
 		},
 	}
-	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts}
+	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, Secrets: c.Secrets}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
 	a.services = &serviceAPI{
-		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts,
+		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, settings: serviceSettings,
 	}
+	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,
@@ -221,6 +225,7 @@ func (a *API) Handler() http.Handler {
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
 	}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
+	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))

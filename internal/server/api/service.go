@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
@@ -34,6 +35,7 @@ type serviceAPI struct {
 	state     *state.Reader
 	writer    *desired.Writer
 	artifacts *artifact.Store
+	secrets   *secret.Store
 	gateways  state.GatewayLister
 	logs      Logs
 	leader    Leader

@@ -33,7 +33,8 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
-		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]), a.leader.Alerts()),
+		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
+			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	for _, section := range r.Sections {

@@ -70,7 +70,7 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 	}
 	cmd.Id = rand.Text()
 	result := make(chan *pb.CommandResult, 1)
-	c.pendingCommands.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), result})
+	c.pendingCommands.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate(), result})
 	defer c.pendingCommands.Delete(cmd.GetId())
 	if err := c.enqueue(ctx, &pb.AttachResponse{Message: &pb.AttachResponse_Command{Command: cmd}}); err != nil {
 		return err
@@ -91,8 +91,21 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 
 // pendingCommand is a command sent to a host that has not answered yet.
 type pendingCommand struct {
-	artifact string                 // digest that the host may fetch in the meantime, if any
-	result   chan *pb.CommandResult // buffered
+	preparing *pb.Template           // nil unless it is a Prepare command
+	result    chan *pb.CommandResult // buffered
+}
+
+// isPreparing reports whether host is executing a Prepare command for a matching template. The host
+// has then been chosen to run the template, but the store does not show that yet.
+func (s *Server) isPreparing(host string, match func(service.Template) bool) bool {
+	if c := s.hostConn(host); c != nil {
+		for _, pending := range c.pendingCommands.Range {
+			if t := pending.(pendingCommand).preparing; t != nil && match(servicepb.TemplateFromProto(t)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func unreachableError(host string, cause error) error {

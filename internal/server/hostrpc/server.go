@@ -39,6 +39,10 @@ type Config struct {
 	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host
 	// is executing a Prepare command for that artifact. If it is nil, every download is allowed.
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
+	// Secrets provides secrets to hosts. If it is nil, every fetch fails.
+	Secrets Secrets
+	// OnSecretFetch, if set, is called with the result of each request for a secret.
+	OnSecretFetch func(err error)
 	// Relays, if set, returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
 	// Signer proves which slots were assigned to a host. If it is nil, all host reports are trusted.

@@ -7,12 +7,14 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -227,13 +229,8 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	// During a Prepare command, the store does not yet show that the host needs the artifact.
-	if c := s.hostConn(host); c != nil {
-		for _, pending := range c.pendingCommands.Range {
-			if digest != "" && pending.(pendingCommand).artifact == digest {
-				return nil
-			}
-		}
+	if s.isPreparing(host, func(t service.Template) bool { return slices.Contains(t.Artifacts(), digest) }) {
+		return nil
 	}
 	return s.cfg.AuthorizeArtifact(ctx, host, digest)
 }

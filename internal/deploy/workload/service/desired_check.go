@@ -84,7 +84,7 @@ func (d Desired) checkTrafficPercentsAndTags() error {
 
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
-	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
+	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
 }
 
 func (t Template) checkCommand() error {
@@ -101,7 +101,7 @@ func (t Template) checkCommand() error {
 	if t.Artifact != "" {
 		return CheckDigest(t.Artifact)
 	}
-	if c := t.Command[0]; strings.Contains(c, "/") && !path.IsAbs(c) {
+	if c := t.Command[0]; strings.Contains(c, "/") && !path.IsAbs(c) && t.Source == "" {
 		return naming.Invalidf("use `fairlead deploy`, which uploads the file, or an absolute path that exists on the hosts",
 			"command %q is a relative path, and no artifact was uploaded for it", c)
 	}
@@ -169,7 +169,7 @@ func CheckEnvName(name string) error {
 }
 
 func (t Template) checkPathsAndUser() error {
-	if t.Dir != "" && (!path.IsAbs(t.Dir) || strings.ContainsRune(t.Dir, 0)) {
+	if t.Dir != "" && (!path.IsAbs(t.Dir) && t.Source == "" || strings.ContainsRune(t.Dir, 0)) {
 		return naming.Invalidf("use a path that starts with a slash", "working directory %q is not an absolute path", t.Dir)
 	}
 	if u := t.User; u != "" && !t.hasValidUser() {

@@ -130,6 +130,11 @@ type Revision struct {
 	Code string `json:"code,omitempty"`
 }
 
+// AssignedTo reports whether one of the revision's slots, including those that are leaving, is on host.
+func (r Revision) AssignedTo(host string) bool {
+	return slices.ContainsFunc(slices.Concat(r.Slots, r.Leaving), func(s Slot) bool { return s.Host == host })
+}
+
 // Slot is the placement of one instance on a host. Its ID is "REVISION.INDEX". A restarted process
 // keeps its slot but gets a new instance ID.
 type Slot struct {

@@ -1,0 +1,205 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/joho/godotenv"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type secretCmd struct {
+	List     secretListCmd     `cmd:"" default:"withargs" help:"List secrets."`
+	Set      secretSetCmd      `cmd:"" help:"Create a secret, or add a version that replaces all of its values."`
+	Describe secretDescribeCmd `cmd:"" help:"Show a secret's versions, keys and users, but not its values."`
+	Delete   secretDeleteCmd   `cmd:"" help:"Delete a secret that is not in use."`
+}
+
+type secretSetCmd struct {
+	Name        string   `arg:"" help:"Name of the secret."`
+	FromFile    []string `name:"from-file" sep:"none" placeholder:"[KEY=]FILE" help:"Read a value from a file, or from standard input if FILE is -. KEY defaults to the file's name. May be repeated. Default: standard input, with the key 'value'."`
+	FromEnvFile string   `name:"from-env-file" placeholder:"FILE" help:"Read values from a file of KEY=VALUE lines."`
+}
+
+func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
+	if err := service.CheckSecretName(cmd.Name); err != nil {
+		return err
+	}
+	values, err := cmd.readValues(c.env.Stdin)
+	if err != nil {
+		return err
+	}
+	req := &fairleadv1.SetSecretRequest{Name: cmd.Name, Values: values}
+	return callAndPrint(c, cl.secrets.SetSecret, req, func(m *fairleadv1.SetSecretResponse) {
+		version := latestSecretVersion(m.GetSecret()).GetVersion()
+		if m.GetUnchanged() {
+			c.out.line("secret %s is unchanged at version %d", cmd.Name, version)
+		} else {
+			c.out.line("secret %s is now at version %d", cmd.Name, version)
+		}
+		outdated := slices.DeleteFunc(m.GetSecret().GetUsers(), func(u *fairleadv1.SecretUser) bool {
+			return u.GetVersion() == 0 || m.GetUnchanged() // pull secrets need no deploy
+		})
+		for _, name := range activeServices(outdated) {
+			c.out.line("%s uses an older version. To update it, run `fairlead deploy %[1]s`.", name)
+		}
+	})
+}
+
+func (cmd *secretSetCmd) readValues(stdin io.Reader) (service.SecretValues, error) {
+	values, files := service.SecretValues{}, cmd.FromFile
+	if cmd.FromEnvFile != "" {
+		text, err := readSecretFile(cmd.FromEnvFile, stdin)
+		if err != nil {
+			return nil, err
+		}
+		// Hide dollar signs from the parser, which would expand the rest of a password as a variable.
+		vars, err := godotenv.Unmarshal(strings.ReplaceAll(string(text), "$", "\x00"))
+		if err != nil || slices.Contains(text, 0) { // err quotes the file
+			return nil, errcode.New(errcode.Invalid, "use KEY=VALUE lines", "cannot parse %s", cmd.FromEnvFile)
+		}
+		for key, value := range vars {
+			values[key] = []byte(strings.ReplaceAll(value, "\x00", "$"))
+		}
+	} else if len(files) == 0 {
+		files = []string{"-"}
+	}
+	for _, arg := range files {
+		key, file := splitSecretFileArg(arg)
+		if _, exists := values[key]; exists {
+			return nil, errcode.New(errcode.Invalid, "use --from-file KEY=FILE", "key %q is given twice", key)
+		}
+		var err error
+		if values[key], err = readSecretFile(file, stdin); err != nil {
+			return nil, err
+		}
+	}
+	return values, values.Validate()
+}
+
+// splitSecretFileArg parses [KEY=]FILE.
+func splitSecretFileArg(arg string) (key, file string) {
+	switch key, file, found := strings.Cut(arg, "="); {
+	case found && !strings.Contains(key, "/"):
+		return key, file
+	case arg == "-":
+		return "value", arg
+	}
+	return filepath.Base(arg), arg
+}
+
+// readSecretFile reads a file, or stdin if name is "-". It refuses empty input, which usually means
+// that the command that should have produced it failed.
+func readSecretFile(name string, stdin io.Reader) ([]byte, error) {
+	const hint = "use --from-file FILE, or pipe the value to this command"
+	in := stdin
+	if name == "-" {
+		name = "standard input"
+		if f, ok := stdin.(*os.File); ok && isTerminal(f) {
+			return nil, errcode.New(errcode.Invalid, hint, "no value specified")
+		}
+	} else {
+		f, err := os.Open(name)
+		if err != nil {
+			return nil, errcode.New(errcode.Invalid, "", "cannot read the secret: %w", err)
+		}
+		defer f.Close()
+		in = f
+	}
+	data, err := io.ReadAll(io.LimitReader(in, service.MaxSecretBytes+1))
+	switch {
+	case err != nil:
+		return nil, errcode.New(errcode.Invalid, "", "cannot read the secret: %w", err)
+	case len(data) == 0:
+		return nil, errcode.New(errcode.Invalid, hint, "%s is empty", name)
+	case len(data) > service.MaxSecretBytes:
+		return nil, errcode.New(errcode.Invalid, "",
+			"%s is too large: the limit is %s", name, formatBytes(service.MaxSecretBytes))
+	}
+	return data, nil
+}
+
+type secretListCmd struct{}
+
+func (cmd *secretListCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListSecretsRequest{}
+	return callAndPrint(c, cl.secrets.ListSecrets, req, func(m *fairleadv1.ListSecretsResponse) {
+		var rows [][]string
+		for _, s := range m.GetSecrets() {
+			v := latestSecretVersion(s)
+			rows = append(rows, []string{
+				s.GetName(), fmt.Sprint(v.GetVersion()), fmt.Sprint(len(v.GetKeys())),
+				formatTime(v.GetCreatedAt()), orDash(strings.Join(activeServices(s.GetUsers()), ",")),
+			})
+		}
+		c.out.printTable("SECRET VERSION KEYS UPDATED USED-BY", rows)
+	})
+}
+
+type secretDescribeCmd struct {
+	Name string `arg:"" help:"Name of the secret."`
+}
+
+func (cmd *secretDescribeCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.GetSecretRequest{Name: cmd.Name}
+	return callAndPrint(c, cl.secrets.GetSecret, req, func(m *fairleadv1.GetSecretResponse) {
+		var versions, users [][]string
+		for _, v := range slices.Backward(m.GetSecret().GetVersions()) {
+			versions = append(versions, []string{
+				fmt.Sprint(v.GetVersion()), formatTime(v.GetCreatedAt()), orDash(v.GetCreatedBy()),
+				strings.Join(v.GetKeys(), ","),
+			})
+		}
+		c.out.printTable("VERSION CREATED BY KEYS", versions)
+		for _, u := range m.GetSecret().GetUsers() {
+			version := "latest"
+			if u.GetVersion() > 0 {
+				version = fmt.Sprint(u.GetVersion())
+			}
+			users = append(users, []string{u.GetService(), orDash(u.GetRevision()), version, yesNo(u.GetActive())})
+		}
+		if len(users) > 0 {
+			c.out.line("")
+			c.out.printTable("SERVICE REVISION VERSION IN-USE", users)
+		}
+	})
+}
+
+type secretDeleteCmd struct {
+	Name string `arg:"" help:"Name of the secret."`
+}
+
+func (cmd *secretDeleteCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.DeleteSecretRequest{Name: cmd.Name}
+	return callAndPrint(c, cl.secrets.DeleteSecret, req, func(m *fairleadv1.DeleteSecretResponse) {
+		c.out.line("secret %s deleted", cmd.Name)
+		if revisions := m.GetAffectedRevisions(); len(revisions) > 0 {
+			c.out.line("You can no longer roll back to %s.", strings.Join(revisions, ", "))
+		}
+	})
+}
+
+func latestSecretVersion(s *fairleadv1.Secret) *fairleadv1.SecretVersion {
+	if versions := s.GetVersions(); len(versions) > 0 {
+		return versions[len(versions)-1]
+	}
+	return nil
+}
+
+// activeServices returns the sorted names of the services with an active user.
+func activeServices(users []*fairleadv1.SecretUser) (names []string) {
+	for _, u := range users {
+		if u.GetActive() {
+			names = append(names, u.GetService())
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

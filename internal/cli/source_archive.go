@@ -1,0 +1,149 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
+	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+)
+
+// sourceArchive is a snapshot of a source directory. Later changes to the directory do not affect it.
+type sourceArchive struct {
+	file    *os.File // already unlinked, so that an interrupted command leaves nothing behind
+	digest  string
+	summary sourcedir.Summary
+}
+
+// packSource takes a snapshot of dir. The caller must close it.
+func (inv *invocation) packSource(dir string) (*sourceArchive, error) {
+	const hint = "specify the directory on this machine that contains the application"
+	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
+		return nil, errcode.New(errcode.Invalid, hint, "source %s is not a directory", dir)
+	}
+	if inv.isDataDir(dir) {
+		return nil, errcode.New(errcode.Invalid, hint,
+			"cannot upload %s: it is a Fairlead data directory, which holds private keys", dir)
+	}
+	file, err := os.CreateTemp("", "fairlead-source-")
+	if err != nil {
+		return nil, fmt.Errorf("cannot archive %s: %w", dir, err)
+	}
+	src, sum := &sourceArchive{file: file}, sha256.New()
+	out := bufio.NewWriterSize(io.MultiWriter(file, sum), uploadChunkBytes)
+	if err = os.Remove(file.Name()); err == nil {
+		src.summary, err = sourcedir.Pack(inv.ctx, out, dir, inv.isDataDir)
+	}
+	if err = cmp.Or(err, out.Flush()); err == nil && src.summary.Files == 0 {
+		err = errcode.New(errcode.Invalid, hint, "it has no files, or %s excludes them all", sourcedir.IgnoreFile)
+	}
+	if err != nil {
+		src.close()
+		return nil, fmt.Errorf("cannot archive %s: %w", dir, err)
+	}
+	src.digest = fmt.Sprintf("sha256:%x", sum.Sum(nil))
+	return src, nil
+}
+
+// close releases the snapshot. s may be nil.
+func (s *sourceArchive) close() {
+	if s != nil {
+		_ = s.file.Close() // the content is no longer needed
+	}
+}
+
+// isDataDir reports whether dir is this command's data directory, or that of any Fairlead process.
+func (inv *invocation) isDataDir(dir string) bool {
+	info, _ := os.Stat(dir)
+	data, _ := os.Stat(inv.opts.Data)
+	return os.SameFile(info, data) || dataformat.IsRoleDir(dir) ||
+		dataformat.IsRoleDir(filepath.Join(dir, string(identity.Control)))
+}
+
+// uploadSource sends a snapshot and reports the progress, unless the server already has it.
+func (inv *invocation) uploadSource(cl *client, src *sourceArchive) error {
+	info, err := src.file.Stat()
+	if err != nil {
+		return err
+	}
+	header := &fairleadv1.ArtifactHeader{Digest: src.digest, Size: info.Size()}
+	return inv.uploadIfAbsent(cl, header, func(send func([]byte) error) error {
+		printSourceNotes(inv.env.Stderr, src.summary)
+		progress := newUploadProgress(inv.env.Stderr, src.summary.Files, info.Size())
+		defer progress.finish()
+		buf := make([]byte, uploadChunkBytes)
+		for sent := int64(0); sent < info.Size(); progress.update(sent) {
+			n, err := src.file.ReadAt(buf[:min(uploadChunkBytes, info.Size()-sent)], sent)
+			if err != nil {
+				return err
+			}
+			if err := send(buf[:n]); err != nil {
+				return err
+			}
+			sent += int64(n)
+		}
+		return nil
+	})
+}
+
+// printSourceNotes points out the files that will not be the same on a host.
+func printSourceNotes(w io.Writer, s sourcedir.Summary) {
+	note := func(text string, paths []string) {
+		if len(paths) > 1 {
+			fmt.Fprintf(w, "note: %s: %q and %d more\n", text, paths[0], len(paths)-1)
+		} else if len(paths) == 1 {
+			fmt.Fprintf(w, "note: %s: %q\n", text, paths[0])
+		}
+	}
+	note("special files and Fairlead data directories are not uploaded", s.Skipped)
+	note("the targets of absolute symbolic links must exist on each host", s.HostLinks)
+	note("a virtualenv's scripts refer to this machine, so use its `bin/python -m MODULE`", s.Virtualenvs)
+}
+
+// uploadProgress shows how much of an upload has been sent. On a terminal it rewrites one line.
+type uploadProgress struct {
+	w        io.Writer
+	terminal bool
+	files    int
+	total    int64 // bytes
+	printed  time.Time
+}
+
+func newUploadProgress(w io.Writer, files int, total int64) *uploadProgress {
+	return &uploadProgress{w: w, terminal: isTerminal(w), files: files, total: total}
+}
+
+func (p *uploadProgress) update(sent int64) {
+	interval, format := 5*time.Second, "%s\n"
+	if p.terminal {
+		interval, format = 100*time.Millisecond, "\r%s"
+	}
+	if sent < p.total && time.Since(p.printed) < interval {
+		return
+	}
+	p.printed = time.Now()
+	size := fmt.Sprintf("%d KiB", p.total>>10)
+	if p.total >= 10<<20 {
+		size = formatBytes(p.total)
+	}
+	noun := "files"
+	if p.files == 1 {
+		noun = "file"
+	}
+	fmt.Fprintf(p.w, format, fmt.Sprintf("Uploading %d %s (%s): %d%%", p.files, noun, size, 100*sent/p.total))
+}
+
+func (p *uploadProgress) finish() {
+	if p.terminal {
+		fmt.Fprintln(p.w)
+	}
+}
