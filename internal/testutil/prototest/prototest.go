@@ -20,7 +20,7 @@ func FillAsNewerServer[M proto.Message](t testing.TB, m M) M {
 	r := m.ProtoReflect()
 	for i := range r.Descriptor().Fields().Len() {
 		switch f := r.Descriptor().Fields().Get(i); {
-		case slices.Contains([]string{"labels", "annotations", "env", "headers"}, string(f.Name())): // maps that every client knows
+		case f.IsMap() && slices.Contains([]string{"labels", "annotations", "env", "headers"}, string(f.Name())): // maps that every client knows
 			for _, k := range []string{"b", "", "a"} {
 				r.Mutable(f).Map().Set(protoreflect.ValueOf(k).MapKey(), protoreflect.ValueOf(k))
 			}
