@@ -60,14 +60,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	req, file, err := cmd.buildRequest(base, "")
+	req, err := cmd.prepareRequest(c, cl, base)
 	if err != nil {
 		return err
-	}
-	if file != nil {
-		if err := c.upload(cl, file); err != nil {
-			return err
-		}
 	}
 	resp, err := cl.Deploy(c.ctx, connect.NewRequest(req))
 	if err != nil {
@@ -91,11 +86,32 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
+// prepareRequest builds the deploy request and, if it is valid, uploads the files that it refers to.
+func (cmd *deployCmd) prepareRequest(c *invocation, cl *client, base *fairleadv1.Service) (*fairleadv1.DeployRequest, error) {
+	if dir := cmd.Program.Source; dir == nil || *dir == "" {
+		req, executable, err := cmd.buildRequest(base, "")
+		if err != nil || executable == nil {
+			return req, err
+		}
+		return req, c.upload(cl, executable)
+	}
+	src, err := c.packSource(*cmd.Program.Source)
+	if err != nil {
+		return nil, err
+	}
+	defer src.close()
+	req, _, err := cmd.buildRequest(base, src.digest)
+	if err != nil {
+		return nil, err
+	}
+	return req, c.uploadSource(cl, src)
+}
+
 func readyTimeout(req *fairleadv1.DeployRequest) time.Duration {
 	return service.Template{ReadyTimeout: req.GetTemplate().GetReadyTimeout().AsDuration()}.EffectiveReadyTimeout()
 }
 
-// checkFlags validates the flags locally and makes --dir absolute.
+// checkFlags validates the flags locally.
 func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if err := naming.CheckServiceName(cmd.Name); err != nil {
 		return err
@@ -106,18 +122,19 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if cmd.Instances != nil && *cmd.Instances < 1 {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
-	if cmd.Program.Dir != nil && *cmd.Program.Dir != "" && !filepath.IsAbs(*cmd.Program.Dir) {
-		// A relative path refers to this machine, so it must exist here.
-		abs, err := filepath.Abs(*cmd.Program.Dir)
-		if err != nil {
-			return fmt.Errorf("cannot resolve directory %s: %w", *cmd.Program.Dir, err)
-		}
-		if info, err := os.Stat(abs); err != nil || !info.IsDir() {
-			return errcode.New(errcode.Invalid, "for a directory that exists only on the hosts, use an absolute path", "directory %s does not exist on this machine", *cmd.Program.Dir)
-		}
-		*cmd.Program.Dir = abs
-	}
 	return nil
+}
+
+// absoluteHostDir resolves a relative --dir. Such a path refers to this machine, so it must exist here.
+func absoluteHostDir(dir string) (string, error) {
+	if dir == "" || filepath.IsAbs(dir) {
+		return dir, nil
+	}
+	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
+		return "", errcode.New(errcode.Invalid, "for a directory that exists only on the hosts, use an absolute path",
+			"directory %s does not exist on this machine", dir)
+	}
+	return filepath.Abs(dir)
 }
 
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
@@ -176,6 +193,9 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 		return nil, err
 	}
 	if !t.IsContainer() && t.Source == "" {
+		if t.Dir, err = absoluteHostDir(t.Dir); err != nil {
+			return nil, err
+		}
 		if executable, err = localArtifact(cmd.Command); err != nil {
 			return nil, err
 		}

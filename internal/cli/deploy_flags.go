@@ -44,7 +44,7 @@ type programFlags struct {
 	Entrypoint *string `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
 	Port       *int    `name:"port" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	PullSecret *string `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
-	Dir        *string `name:"dir" placeholder:"DIR" help:"Working directory on the host or in the container. Default: the source directory, the image's directory, or an empty one."`
+	Dir        *string `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
 	User       *string `name:"user" placeholder:"USER" help:"User that the instances run as."`
 }
 
