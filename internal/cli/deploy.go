@@ -76,7 +76,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if cmd.NoTraffic {
 		op.tag = cmd.Tag
 	}
-	if resp.Msg.GetUnchanged() {
+	if resp.Msg.GetUnchanged() && !resp.Msg.GetInProgress() {
 		return c.printUnchanged(cl, op, resp.Msg)
 	}
 	if attempt := readyTimeout(req); !cmd.NoWait && cmd.Wait < attempt {

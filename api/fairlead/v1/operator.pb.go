@@ -385,10 +385,12 @@ type DeployResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Generation int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The service already matches the request, so nothing was written.
-	Unchanged     bool       `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	Message       string     `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	Url           string     `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`        // Empty unless public listeners serve the service.
-	Access        *Condition `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	Unchanged bool       `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Message   string     `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Url       string     `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`        // Empty unless public listeners serve the service.
+	Access    *Condition `protobuf:"bytes,20,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	// Nothing was written, but the generation is still being rolled out.
+	InProgress    bool `protobuf:"varint,10,opt,name=in_progress,json=inProgress,proto3" json:"in_progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -456,6 +458,13 @@ func (x *DeployResponse) GetAccess() *Condition {
 		return x.Access
 	}
 	return nil
+}
+
+func (x *DeployResponse) GetInProgress() bool {
+	if x != nil {
+		return x.InProgress
+	}
+	return false
 }
 
 type WatchDeploymentRequest struct {
@@ -2200,7 +2209,9 @@ type RevisionStatus struct {
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	Reason    string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason code of its failed deploy, if any.
-	ReasonCode    string `protobuf:"bytes,6,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	ReasonCode string `protobuf:"bytes,6,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	// The name in its template, if any. Traffic, rollback and log requests accept either name.
+	Alias         string `protobuf:"bytes,10,opt,name=alias,proto3" json:"alias,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2273,6 +2284,13 @@ func (x *RevisionStatus) GetReason() string {
 func (x *RevisionStatus) GetReasonCode() string {
 	if x != nil {
 		return x.ReasonCode
+	}
+	return ""
+}
+
+func (x *RevisionStatus) GetAlias() string {
+	if x != nil {
+		return x.Alias
 	}
 	return ""
 }
@@ -5579,7 +5597,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x01\n" +
 	"\x0eDeployResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -5587,7 +5605,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x10\n" +
 	"\x03url\x18\x04 \x01(\tR\x03url\x12.\n" +
-	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\"f\n" +
+	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12\x1f\n" +
+	"\vin_progress\x18\n" +
+	" \x01(\bR\n" +
+	"inProgress\"f\n" +
 	"\x16WatchDeploymentRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5762,7 +5783,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12#\n" +
 	"\rrequest_group\x18\x03 \x01(\tR\frequestGroup\x12\x10\n" +
-	"\x03tag\x18\x04 \x01(\tR\x03tag\"\xc6\x01\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\"\xdc\x01\n" +
 	"\x0eRevisionStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -5771,7 +5792,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vreason_code\x18\x06 \x01(\tR\n" +
-	"reasonCode\"\xf1\x02\n" +
+	"reasonCode\x12\x14\n" +
+	"\x05alias\x18\n" +
+	" \x01(\tR\x05alias\"\xf1\x02\n" +
 	"\x0eInstanceStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x1a\n" +

@@ -3,7 +3,6 @@ package desired
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -25,6 +24,7 @@ type Deployment struct {
 type Result struct {
 	Generation int32
 	Unchanged  bool // the service already matched, and nothing was written
+	InProgress bool // Unchanged, but Generation is still being rolled out
 	Message    string
 }
 
@@ -78,6 +78,14 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if service.UpToDate(c.oldState, c.newState, catalog, revisions) {
 		return Result{Generation: c.oldState.Generation, Unchanged: true, Message: noOpDeployMessage(*c.oldState, catalog)}, nil
 	}
+	sagas, err := w.State.Sagas(ctx, r.Service)
+	if err != nil {
+		return Result{}, err
+	}
+	if service.InProgress(c.oldState, c.newState, catalog, sagas) {
+		const message = "these settings are already being rolled out; nothing was changed"
+		return Result{Generation: c.oldState.Generation, Unchanged: true, InProgress: true, Message: message}, nil
+	}
 	if err := w.commit(ctx, &c); err != nil {
 		return Result{}, err
 	}
@@ -104,28 +112,15 @@ func (w *Writer) startChange(ctx context.Context, name string, expectedGeneratio
 }
 
 // setTraffic replaces the traffic split in newState if the deployment specifies one.
-func setTraffic(newState *service.Desired, d Deployment, revisions []service.Revision) error {
+func setTraffic(newState *service.Desired, d Deployment, revisions []service.Revision) (err error) {
 	if !d.SetTraffic {
 		return nil
 	}
 	if d.NoTraffic || d.Tag != "" {
 		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
 	}
-	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !targetsLatestRevision(t) })
-	newState.Traffic = nil
-	if len(parts) == 1 && targetsLatestRevision(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
-		return nil // an empty split means 100% to the latest revision
-	}
-	set, err := service.SetTraffic(*newState, parts, nil, revisions)
-	if err != nil {
-		return err
-	}
-	newState.Traffic = set.Traffic
-	return nil
-}
-
-func targetsLatestRevision(t service.Target) bool {
-	return t.Revision == "" || t.Revision == service.LatestRevision
+	*newState, err = newState.WithTraffic(d.Traffic, revisions)
+	return err
 }
 
 func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {

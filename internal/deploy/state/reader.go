@@ -162,6 +162,7 @@ func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *ser
 	if err != nil {
 		return err
 	}
+	q.Revision = service.ResolveAlias(revisions, q.Revision)
 	if q.Revision != "" && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Name == q.Revision }) {
 		return errcode.New(errcode.NotFound, "run `fairlead rollout history "+q.Service+"`",
 			"service %s has no revision %q", q.Service, q.Revision)

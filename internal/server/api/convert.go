@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"time"
@@ -37,7 +38,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 }
 
 func trafficTargetProto(t service.Target) *fairleadv1.TrafficTarget {
-	return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag}
+	return &fairleadv1.TrafficTarget{Revision: cmp.Or(t.Revision, t.Alias), Percent: int32(t.Percent), Tag: t.Tag}
 }
 
 func timestampProto(t time.Time) *timestamppb.Timestamp {

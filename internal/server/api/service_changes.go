@@ -37,7 +37,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 		r.Message = strings.TrimSpace(r.Message + "\nwarning: " + x.Message)
 	}
 	return respond(&fairleadv1.DeployResponse{
-		Generation: r.Generation, Unchanged: r.Unchanged, Message: r.Message,
+		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,
 		Url: a.publicURL(naming.LocalHost(m.GetService())),
 	}, err)
 }

@@ -109,7 +109,7 @@ func (a *serviceAPI) protocolAlerts(ctx context.Context, name string) (out alert
 func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
 	return &fairleadv1.RevisionStatus{
 		Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt), Reason: r.Reason,
-		ReasonCode: r.Code,
+		ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
 	}
 }
 

@@ -39,7 +39,7 @@ func (d Desired) Validate() error {
 	}
 	return cmp.Or(
 		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
-		d.checkTrafficPercentsAndTags(), d.Template.Validate(),
+		d.checkTrafficPercentsAndTags(), d.Template.Metadata.validate(d.Service), d.Template.Validate(),
 	)
 }
 
@@ -151,14 +151,14 @@ func (t Template) checkEnv() error {
 
 // CheckEnvName returns an error if an environment variable name is invalid or reserved.
 func CheckEnvName(name string) error {
-	const hint = "use letters, digits and underscores, and do not start with a digit"
+	const hint = "use letters, digits, '_', '.' and '-', and start with a letter or '_'"
 	if name == "" {
 		return naming.Invalidf(hint, "environment variable name is empty")
 	}
 	for i := range len(name) {
 		c := name[i]
 		letter := c == '_' || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
-		if !letter && (i == 0 || c < '0' || c > '9') {
+		if !letter && (i == 0 || strings.IndexByte("0123456789.-", c) < 0) {
 			return naming.Invalidf(hint, "invalid environment variable name %q", name)
 		}
 	}

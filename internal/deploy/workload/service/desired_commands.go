@@ -77,7 +77,7 @@ func (d Desired) checkExists() error {
 // resolveTargets validates split against the service's revisions, and returns it with d's existing
 // tags added. If split is empty, it returns the current one.
 func (d Desired) resolveTargets(split []Target, revs []Revision) ([]Target, error) {
-	current := d.Traffic
+	current := pinAliases(d.Traffic, revs)
 	if len(current) == 0 {
 		current = []Target{{Percent: 100}}
 	}
@@ -114,6 +114,7 @@ func (d Desired) resolveTargetName(name string, revs []Revision) (string, error)
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
+	name = ResolveAlias(revs, name)
 	r, ok := findRevision(revs, name)
 	if !ok {
 		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
@@ -244,7 +245,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 		return RollbackChoice{}, err
 	}
 	if target != "" {
-		return chooseNamedRollback(d, c, revs, target)
+		return chooseNamedRollback(d, c, revs, ResolveAlias(revs, target))
 	}
 	// Only revisions older than this one qualify, so repeated rollbacks keep moving backward.
 	current := c.newestServing(revs)
@@ -343,7 +344,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	next := d.nextGeneration(Author{})
 	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
-	for _, t := range d.Traffic {
+	for _, t := range pinAliases(d.Traffic, revs) {
 		if t.Tag != "" {
 			next.Traffic = addTag(next.Traffic, t.Tag, t.Revision)
 		}

@@ -52,11 +52,11 @@ func TestSetTraffic_ValidatesAndAppliesTargets(t *testing.T) {
 		want    string
 		wantErr string
 	}{
-		"a split":                             {parts: []Target{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}, want: "[{s-00002 90 } {s-00003 10 }]"},
+		"a split":                             {parts: []Target{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}, want: "[{s-00002 90  } {s-00003 10  }]"},
 		"all to the latest":                   {current: []Target{{Revision: "s-00002", Percent: 100}}, parts: []Target{{Revision: LatestRevision, Percent: 100}}, want: "[]"},
-		"tags stay":                           {current: []Target{{Percent: 100}, {Revision: "s-00002", Tag: "blue"}}, parts: []Target{{Revision: "s-00003", Percent: 100}}, want: "[{s-00003 100 } {s-00002 0 blue}]"},
-		"only a tag":                          {tags: map[string]string{"blue": "s-00002"}, want: "[{ 100 } {s-00002 0 blue}]"},
-		"a tag that moves":                    {current: []Target{{Percent: 100}, {Revision: "s-00002", Tag: "blue"}}, tags: map[string]string{"blue": "s-00003"}, want: "[{ 100 } {s-00003 0 blue}]"},
+		"tags stay":                           {current: []Target{{Percent: 100}, {Revision: "s-00002", Tag: "blue"}}, parts: []Target{{Revision: "s-00003", Percent: 100}}, want: "[{s-00003 100  } {s-00002 0 blue }]"},
+		"only a tag":                          {tags: map[string]string{"blue": "s-00002"}, want: "[{ 100  } {s-00002 0 blue }]"},
+		"a tag that moves":                    {current: []Target{{Percent: 100}, {Revision: "s-00002", Tag: "blue"}}, tags: map[string]string{"blue": "s-00003"}, want: "[{ 100  } {s-00003 0 blue }]"},
 		"a tag removed":                       {current: []Target{{Percent: 100}, {Revision: "s-00002", Tag: "blue"}}, tags: map[string]string{"blue": ""}, want: "[]"},
 		"a sum that is not 100":               {parts: []Target{{Revision: "s-00002", Percent: 90}}, wantErr: "add up to 90"},
 		"an unknown revision":                 {parts: []Target{{Revision: "s-00009", Percent: 100}}, wantErr: `revision "s-00009" not found`},
@@ -70,8 +70,8 @@ func TestSetTraffic_ValidatesAndAppliesTargets(t *testing.T) {
 		"unchanged":                           {current: []Target{{Revision: "s-00002", Percent: 100}}, parts: []Target{{Revision: "s-00002", Percent: 100}}, wantErr: "already"},
 		"two revisions of one shared group":   {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 50}, {Revision: "s-00003", Percent: 50}}, wantErr: "share request group"},
 		"latest revision in a shared group":   {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 50}, {Percent: 50}}, wantErr: "share request group"},
-		"one revision of a shared group":      {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 100}}, want: "[{s-00002 100 }]"},
-		"tag and share for the same revision": {group: "shared", parts: []Target{{Revision: "s-00003", Percent: 100}}, tags: map[string]string{"x": "s-00003"}, want: "[{s-00003 100 x}]"},
+		"one revision of a shared group":      {group: "shared", parts: []Target{{Revision: "s-00002", Percent: 100}}, want: "[{s-00002 100  }]"},
+		"tag and share for the same revision": {group: "shared", parts: []Target{{Revision: "s-00003", Percent: 100}}, tags: map[string]string{"x": "s-00003"}, want: "[{s-00003 100 x }]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d, _, revs := fiveRevisions()
@@ -161,7 +161,7 @@ func TestRollback_PinsTrafficAndRestoresTemplate(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := Rollback(d, c, choice, revs)
-	if next.Generation != 8 || next.Template.Command[0] != "r2" || fmt.Sprint(next.Traffic) != "[{s-00002 100 } {s-00003 0 green}]" || next.Paused || next.AbortedGeneration != 0 {
+	if next.Generation != 8 || next.Template.Command[0] != "r2" || fmt.Sprint(next.Traffic) != "[{s-00002 100  } {s-00003 0 green }]" || next.Paused || next.AbortedGeneration != 0 {
 		t.Errorf("%+v", next)
 	}
 	if next.PinnedTrafficText() == "" {

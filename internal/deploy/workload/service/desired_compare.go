@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 )
 
 // UpToDate reports whether a deploy would change nothing, because the requested state equals the
@@ -24,6 +26,16 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 		return false
 	}
 	return len(catalog.Traffic) > 0 && serves(catalog.Latest) && !requested.Paused
+}
+
+// InProgress reports whether the requested state is already being rolled out. It is false after a
+// failure, so that repeating a deploy retries it.
+func InProgress(current *Desired, requested Desired, catalog Catalog, sagas []saga.Record) bool {
+	if current == nil || !sameIntent(*current, requested) || catalog.ObservedGeneration >= current.Generation {
+		return false
+	}
+	failed := func(r saga.Record) bool { return current.failedAndNotRetried(r) || r.Open() && !r.RetryAt.IsZero() }
+	return catalog.NeedsOperator == "" && current.AbortedGeneration == 0 && !slices.ContainsFunc(sagas, failed)
 }
 
 // sameIntent reports whether a and b request the same state, ignoring author and generation.

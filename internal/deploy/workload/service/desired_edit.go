@@ -15,8 +15,7 @@ type Author struct {
 	At time.Time
 }
 
-// DeployEdit is a complete deploy request, already merged with the current settings; see
-// [DeployFlags].
+// DeployEdit is a complete deploy request, already merged with the current settings.
 type DeployEdit struct {
 	Template Template
 	// Instances is the instance count. Zero keeps the current count, or means 1 for a new service.
@@ -37,15 +36,22 @@ type DeployEdit struct {
 // marked as deleted, it creates the named service.
 func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
 	next := Desired{Service: name, Generation: 1, Instances: 1}
+	var err error
 	if current != nil {
 		if next.Generation = current.Generation + 1; !current.Deleted {
 			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
 			next.PreviousSettings = current.servingSettings(catalog, revs)
+			if request.Template, err = request.bindAlias(next.Template, current.Template, revs); err != nil {
+				return Desired{}, err
+			}
 		}
 		next.RestartGeneration = current.RestartGeneration
 	}
 	next.By, next.At = request.By, request.At
 	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
+	if request.Template.Metadata.Name != next.Template.Metadata.Name {
+		next.Traffic = pinAliases(next.Traffic, revs)
+	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
 	if request.Instances != 0 {
@@ -54,7 +60,6 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Force != "" {
 		next.Force = request.Force
 	}
-	var err error
 	if next.HostNames, err = normalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}

@@ -79,6 +79,9 @@ type Target struct {
 	Revision string `json:"revision,omitempty"` // empty means the latest
 	Percent  int    `json:"percent"`
 	Tag      string `json:"tag,omitempty"`
+	// Alias is set, in place of Revision, if a deploy named its own revision as the target. The target
+	// follows the latest revision until the next change, which pins it.
+	Alias string `json:"alias,omitempty"`
 }
 
 // DefaultConcurrency is the default limit on concurrent requests per instance.

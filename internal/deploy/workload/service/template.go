@@ -53,7 +53,7 @@ type Template struct {
 
 // Metadata describes a revision. As in Knative, changing it creates a new revision.
 type Metadata struct {
-	// Name is the revision's name. If it is empty, the revision is named by its number.
+	// Name is an optional alias for the revision's generated name; see [ResolveAlias].
 	Name        string            `json:"name,omitempty"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Annotations map[string]string `json:"annotations,omitempty"`
