@@ -76,6 +76,8 @@ type commands struct {
 	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
 	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
+	Expose   exposeCmd   `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
+	Unexpose unexposeCmd `cmd:"" group:"Manage" help:"Remove a service's exposure."`
 	Clients  clientsCmd  `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
 	Source   sourceCmd   `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
 	Hosts    hostsCmd    `cmd:"" group:"Manage" help:"List, drain and retire hosts."`

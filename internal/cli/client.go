@@ -34,6 +34,7 @@ const (
 // client bundles the clients of all API services.
 type client struct {
 	fairleadv1connect.ServiceAPIServiceClient
+	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
@@ -111,6 +112,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 	}}}
 	return &client{
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
+		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),

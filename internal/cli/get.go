@@ -2,22 +2,28 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 type getCmd struct {
-	Name    string `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list all services."`
-	ShowEnv bool   `name:"show-env" help:"Show the values of environment variables."`
+	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list all services."`
+	ShowEnv  bool     `name:"show-env" help:"Show the values of environment variables."`
+	Selector []string `short:"l" name:"selector" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
 }
 
 func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	if cmd.Name == "" {
-		return c.listServices(cl)
+		return c.listServices(cl, cmd.Selector)
+	}
+	if len(cmd.Selector) > 0 {
+		return naming.Invalidf("omit one of them", "cannot combine a service name with --selector")
 	}
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: cmd.Name}))
 	if err != nil {
@@ -50,9 +56,23 @@ func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	return out
 }
 
-func (inv *invocation) listServices(cl *client) error {
-	req := &fairleadv1.ListServicesRequest{}
-	return callAndPrint(inv, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
+func (inv *invocation) listServices(cl *client, terms []string) error {
+	selector, err := naming.ParseSelector(terms)
+	if err != nil {
+		return err
+	}
+	resp, err := cl.ListServices(inv.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
+	if err != nil {
+		return apiError(err)
+	}
+	resp.Msg.Services = slices.DeleteFunc(resp.Msg.Services, func(s *fairleadv1.ServiceSummary) bool {
+		return !selector.Matches(s.GetLabels())
+	})
+	return printMessage(inv.out, resp.Msg, func(m *fairleadv1.ListServicesResponse) {
+		if len(m.GetServices()) == 0 && len(selector) > 0 {
+			inv.out.line("No services match the selector.")
+			return
+		}
 		if len(m.GetServices()) == 0 {
 			inv.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
 			return
@@ -61,7 +81,7 @@ func (inv *invocation) listServices(cl *client) error {
 		for _, s := range m.GetServices() {
 			rows = append(rows, []string{
 				s.GetService(), healthStateText(s.GetHealth()), orDash(s.GetRevision()), healthyCountText(s.GetHealth()),
-				orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
+				orDash(s.GetRollout()), orDash(s.GetSource()), urlText(s),
 			})
 		}
 		inv.out.printTable("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)

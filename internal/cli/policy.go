@@ -14,7 +14,6 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 type policyCmd struct {
@@ -54,9 +53,9 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if p := resp.Msg.GetPolicy().GetProtocol(); p != string(view.HTTP) {
-		fmt.Fprintf(c.env.Stderr, "warning: the gateway does not support protocol %q and will reject requests for %s; "+
-			"clients must use the resolver or the agent\n", p, cmd.Name)
+	if len(m.GetAllowedCallers()) > 0 {
+		fmt.Fprintf(c.env.Stderr, "note: gateways serve a service with allowedCallers only if it is exposed, "+
+			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
 	}
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
 }

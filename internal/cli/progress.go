@@ -241,7 +241,7 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 	}
 	inv.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
-		inv.printURL(cl, op, result.GetUrl())
+		inv.printURL(cl, op, result)
 	}
 	if result.GetHint() != "" {
 		inv.out.line("%s", result.GetHint())
@@ -252,15 +252,20 @@ func (inv *invocation) printOperationSuccess(cl *client, op operation, result *f
 // printUnchanged prints the result of a deploy that changed nothing.
 func (inv *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
 	if !inv.out.isTable() {
-		return inv.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
+		return inv.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl(), Access: resp.GetAccess()})
 	}
-	inv.printURL(cl, op, resp.GetUrl())
+	inv.printURL(cl, op, resp)
 	return nil
 }
 
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
-// resolve.
-func (inv *invocation) printURL(cl *client, op operation, url string) {
+// resolve. For a service that is not public, it prints the reason instead.
+func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
+	url := s.GetUrl()
+	if url == "" {
+		inv.out.line("%s", s.GetAccess().GetMessage())
+		return
+	}
 	host := naming.LocalHost(op.service)
 	if op.tag != "" {
 		tagged := op.tag + naming.TagSeparator + host

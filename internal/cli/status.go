@@ -23,7 +23,7 @@ func (cmd *statusCmd) Run(c *invocation, cl *client) error {
 }
 
 func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
-	p.line("%s  %s", s.GetService(), s.GetUrl())
+	p.line("%s  %s", s.GetService(), cmp.Or(s.GetUrl(), s.GetAccess().GetMessage()))
 	if len(s.GetHostNames()) > 1 {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}

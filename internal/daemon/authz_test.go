@@ -34,6 +34,7 @@ var rpcAccess = []struct {
 		ResumeService DeleteRevision ExplainService ListInstances ExplainInstance ListTransitions
 		GetContract SetContract ListEvents StreamLogs UploadArtifact HasArtifact
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
+		Expose Unexpose ListExposures
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService`},

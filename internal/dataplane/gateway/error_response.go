@@ -67,14 +67,14 @@ func (x *exchange) isLocalClient() bool {
 }
 
 // unknownHostMessage returns the 404 text, which lists known host names and a next step.
-func unknownHostMessage(ix *routeIndex, r *http.Request) string {
+func unknownHostMessage(ix *hostIndex, r *http.Request) string {
 	text := fmt.Sprintf("no route for host name %.255q", normalizeHostname(r.Host))
-	if len(ix.hostnames) == 0 {
+	if len(ix.names) == 0 {
 		return text + "; the gateway has no routes yet"
 	}
-	shown := ix.hostnames[:min(len(ix.hostnames), maxListedHosts)]
+	shown := ix.names[:min(len(ix.names), maxListedHosts)]
 	text += "; known host names: " + strings.Join(shown, ", ")
-	if more := len(ix.hostnames) - len(shown); more > 0 {
+	if more := len(ix.names) - len(shown); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	if name := normalizeHostname(r.Host); strings.Contains(name, ".") && net.ParseIP(name) == nil {
@@ -84,7 +84,7 @@ func unknownHostMessage(ix *routeIndex, r *http.Request) string {
 	if a, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		at = a.String()
 	}
-	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.hostnames[0], at)
+	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.names[0], at)
 }
 
 func (x *exchange) accessLogAttrs(elapsed time.Duration) []slog.Attr {

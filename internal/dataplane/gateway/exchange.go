@@ -97,9 +97,10 @@ func (x *exchange) serve() {
 		x.fail(http.StatusServiceUnavailable, "no-table", "the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
-	to, ok := ix.find(x.r.Host)
+	hosts := ix.hostsFor(x.r)
+	to, ok := hosts.find(x.r.Host)
 	if !ok {
-		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
+		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(hosts, x.r))
 		return
 	}
 	x.svc, x.entry.Tag = to.svc, to.tag
@@ -240,6 +241,10 @@ func (x *exchange) handleCanceled() {
 
 func (x *exchange) respondQueueFullOrTimeout(reason dispatch.Reason) {
 	x.unroutable = true
+	if reason == dispatch.NoInstances {
+		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")
+		return
+	}
 	if reason == dispatch.Full {
 		x.w.Header().Set("Retry-After", "1")
 		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")

@@ -197,6 +197,7 @@ func (g *Gateway) runMaintenance(ctx context.Context) {
 			return
 		case <-tick.C:
 			g.router.closeIdleConns()
+			g.router.maintainViewBackends()
 			g.router.failOpen(time.Since(g.start))
 		}
 	}

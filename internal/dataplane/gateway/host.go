@@ -187,6 +187,14 @@ func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 		close(none)
 		return none
 	}
+	rt.forgetBackendLocked(b)
+	rt.mu.Unlock()
+	return b.pool.close()
+}
+
+// forgetBackendLocked removes an instance from the router and its queue, keeping its last outcomes.
+func (rt *requestRouter) forgetBackendLocked(b *backend) {
+	id := b.inst.ID
 	delete(rt.backends, id)
 	if r := b.outcomes.flush(id); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
 		rt.finalOutcomes = append(rt.finalOutcomes, r)
@@ -197,8 +205,6 @@ func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 		delete(rt.queues, b.queue.key)
 	}
 	b.queue.mu.Unlock()
-	rt.mu.Unlock()
-	return b.pool.close()
 }
 
 // instanceIDs returns the IDs of h's instances, omitting those in excludedIDs.

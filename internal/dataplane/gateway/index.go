@@ -2,21 +2,24 @@ package gateway
 
 import (
 	"cmp"
+	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // routeIndex is a route table prepared for lookups. It is immutable.
 type routeIndex struct {
-	version    view.Version
-	byHostname map[string]target   // keyed by normalized HTTP Host header
-	services   map[string]*service // keyed by service name
-	// hostnames lists the DNS names of live services, sorted. It omits the aliases for traffic tags.
-	hostnames []string
+	version  view.Version
+	services map[string]*service // keyed by service name
+	// Each kind of listener has its own host names, so a private route cannot affect public responses.
+	public, internal *hostIndex
 }
 
 // target is the service and tag that a host name selects.
@@ -27,13 +30,14 @@ type target struct {
 
 // service is a route prepared for serving requests.
 type service struct {
-	name     string
-	deleted  bool
-	chooser  *dispatch.SplitChooser
-	splits   []routetable.Split
-	queues   []*groupQueue // the request queue of each split
-	limits   routetable.Limits
-	counters *statusCounters
+	name       string
+	deleted    bool
+	visibility routetable.Visibility
+	chooser    *dispatch.SplitChooser
+	splits     []routetable.Split
+	queues     []*groupQueue // the request queue of each split
+	limits     routetable.Limits
+	counters   *statusCounters
 }
 
 func (s *service) firstByteTimeout() time.Duration {
@@ -45,7 +49,7 @@ func (s *service) firstByteTimeout() time.Duration {
 
 // buildIndex indexes a route table by host name, using newService to convert each route.
 func buildIndex(t *routetable.Table, newService func(routetable.Route) *service) *routeIndex {
-	ix := &routeIndex{version: t.Version, byHostname: map[string]target{}, services: map[string]*service{}}
+	ix := &routeIndex{version: t.Version, services: map[string]*service{}}
 	// A contested name goes to a live service over a deleted one, then to the service for which it
 	// is the default NAME.localhost, then to the older route.
 	routes := t.Routes()
@@ -61,43 +65,80 @@ func buildIndex(t *routetable.Table, newService func(routetable.Route) *service)
 	for _, r := range routes {
 		ix.services[r.Service] = newService(r)
 	}
+	ix.public = indexHosts(routes, ix.services, routetable.Public)
+	ix.internal = indexHosts(routes, ix.services, routetable.Internal)
+	return ix
+}
+
+// hostsFor returns the host names that are served on the listener that received r.
+func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
+	if listener.IsInternal(r) {
+		return ix.internal
+	}
+	return ix.public
+}
+
+// hostIndex maps the host names of one kind of listener to services.
+type hostIndex struct {
+	exact    map[string]*service
+	wildcard map[string]*service // keyed by the domain that follows "*."
+	// names lists the host names of live services, sorted. It omits the aliases for traffic tags.
+	names []string
+}
+
+// indexHosts indexes the routes that are no more restricted than limit. Earlier routes take priority.
+func indexHosts(routes []routetable.Route, services map[string]*service, limit routetable.Visibility) *hostIndex {
+	ix := &hostIndex{exact: map[string]*service{}, wildcard: map[string]*service{}}
+	routes = slices.DeleteFunc(slices.Clone(routes), func(r routetable.Route) bool { return r.Visibility > limit })
 	for _, r := range routes {
 		if !r.Deleted {
-			ix.addHostname(r, r.Service+localSuffix)
+			ix.add(r.Service+localSuffix, services[r.Service])
 		}
 	}
 	for _, r := range routes {
 		for _, h := range r.Hosts {
-			ix.addHostname(r, h)
+			ix.add(h, services[r.Service])
 		}
 		if r.Deleted {
-			ix.addHostname(r, r.Service+localSuffix)
+			ix.add(r.Service+localSuffix, services[r.Service])
 		}
 	}
-	slices.Sort(ix.hostnames)
+	slices.Sort(ix.names)
 	return ix
 }
 
-// addHostname routes the DNS name host, and an alias per traffic tag, to r's service if host is free.
-func (ix *routeIndex) addHostname(r routetable.Route, host string) {
-	if _, taken := ix.byHostname[host]; taken {
+// add routes host to svc, unless the name is taken.
+func (ix *hostIndex) add(host string, svc *service) {
+	table := ix.exact
+	key, wildcard := strings.CutPrefix(host, naming.WildcardPrefix)
+	if wildcard {
+		table = ix.wildcard
+	}
+	if table[key] != nil {
 		return
 	}
-	svc := ix.services[r.Service]
-	ix.byHostname[host] = target{svc: svc}
-	if r.Deleted {
-		return
-	}
-	ix.hostnames = append(ix.hostnames, host)
-	for _, s := range r.Splits {
-		if s.Tag != "" {
-			ix.byHostname[s.Tag+tagSeparator+host] = target{svc: svc, tag: s.Tag}
-		}
+	table[key] = svc
+	if !svc.deleted {
+		ix.names = append(ix.names, host)
 	}
 }
 
-// find returns the target for a Host header.
-func (ix *routeIndex) find(host string) (target, bool) {
-	t, ok := ix.byHostname[normalizeHostname(host)]
-	return t, ok
+// find returns the target for a Host header. An exact name wins over a wildcard, which matches one
+// label. TAG---HOST selects a tag of the service that HOST selects.
+func (ix *hostIndex) find(host string) (target, bool) {
+	host = normalizeHostname(host)
+	tag, name, tagged := strings.Cut(host, tagSeparator)
+	if !tagged {
+		tag, name = "", host
+	}
+	svc := ix.exact[name]
+	if svc == nil {
+		if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) {
+			svc = ix.wildcard[domain]
+		}
+	}
+	if svc == nil || tagged && (tag == "" || svc.deleted || svc.chooser.Choose(tag, 0) < 0) {
+		return target{}, false
+	}
+	return target{svc: svc, tag: tag}, true
 }

@@ -41,6 +41,8 @@ type groupQueue struct {
 	// view is the latest view of the service, or nil.
 	view   atomic.Pointer[view.Service]
 	router *requestRouter
+	// viewConcurrency is the route's ViewConcurrency. It is guarded by requestRouter.mu.
+	viewConcurrency int
 }
 
 // backend is the gateway's state for one instance.
@@ -48,7 +50,7 @@ type backend struct {
 	inst     *dispatch.Instance
 	queue    *groupQueue
 	pool     *connPool
-	host     *host
+	host     *host // nil if the instance comes from the service's view
 	outcomes outcomeCounters
 	stall    stallTracker
 }
@@ -93,23 +95,27 @@ func (rt *requestRouter) applyTableLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
-	rules := map[*groupQueue]*dispatch.Rules{}
+	rules, limits := map[*groupQueue]*dispatch.Rules{}, map[*groupQueue]int{}
 	ix := buildIndex(t, func(r routetable.Route) *service {
 		s := &service{
-			name: r.Service, deleted: r.Deleted, splits: r.Splits, limits: r.Limits,
+			name: r.Service, deleted: r.Deleted, visibility: r.Visibility, splits: r.Splits, limits: r.Limits,
 			chooser: dispatch.NewSplitChooser(r.Splits), counters: rt.countersFor(r.Service),
 		}
 		groupRules := dispatch.RulesByGroup(t.Version, r)
 		for _, sp := range r.Splits {
 			gq := rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
 			s.queues = append(s.queues, gq)
-			rules[gq] = groupRules[sp.Group]
+			rules[gq], limits[gq] = groupRules[sp.Group], r.ViewConcurrency
 		}
 		return s
 	})
 	for _, gq := range rt.queues {
 		gq.mu.Lock()
 		gq.executeLocked(gq.q.SetRules(rules[gq]), nil)
+		if n := limits[gq]; n != gq.viewConcurrency {
+			gq.viewConcurrency = n
+			rt.syncViewBackendsLocked(gq)
+		}
 		gq.mu.Unlock()
 	}
 	rt.index.Store(ix)
@@ -178,7 +184,9 @@ func (gq *groupQueue) executeLocked(commands []dispatch.Command, ownEntry *queue
 			gq.router.broadcastDemand(gq.key.Group, c.N)
 		case dispatch.Close: // done by removeInstance, outside the lock
 		default:
-			c.Instance.UserData.(*backend).host.send(c)
+			if h := c.Instance.UserData.(*backend).host; h != nil {
+				h.send(c)
+			}
 		}
 	}
 	return decided

@@ -20,6 +20,9 @@ func (rt *requestRouter) applyView(v *view.Service) {
 			gq.view.Store(v)
 			gq.mu.Lock()
 			gq.executeLocked(gq.q.SetStatuses(dispatch.EndpointStatuses(v, k.Group, rt.zone)), nil)
+			if gq.viewConcurrency > 0 {
+				rt.syncViewBackendsLocked(gq)
+			}
 			gq.mu.Unlock()
 		}
 	}

@@ -224,7 +224,8 @@ func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.Traffi
 	if err != nil {
 		return nil, routetable.Route{}, err
 	}
-	return shares, s.BuildRoute(shares, s.DesiredFor(latestRevision).AllHostNames()), nil
+	d := s.DesiredFor(latestRevision)
+	return shares, service.WithClusterLocal(s.BuildRoute(shares, d.AllHostNames()), d.ClusterLocal), nil
 }
 
 // publishRoutes publishes the new routes and waits until gateways and discovery reflect them.

@@ -91,7 +91,7 @@ func (f *routeFeed) sendTable() {
 		return // gateways keep using their cached tables
 	}
 	f.unverifiedSince = time.Time{}
-	routes, at := f.cache.publishedRoutes()
+	routes, at := f.cache.gatewayRoutes()
 	e := f.leadership.Epoch()
 	if at == f.sentSequence && e == f.sentEpoch {
 		return

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -26,11 +27,12 @@ type storeCache struct {
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	claims         map[string]string                       // owning service by DNS name
-	corrupt        map[store.Key]string                    // decode errors of records that belong to no service
-	dirty          map[string]bool                         // services changed since the last takeDirty
-	routesChanged  notify.Broadcast                        // notified when routesSequence changes
-	wake           chan struct{}                           // signals the reconciler to take the dirty services
-	watchers       map[string]chan struct{}                // by service; closed on its next change
+	access         *exposure.Index
+	corrupt        map[store.Key]string     // decode errors of records that belong to no service
+	dirty          map[string]bool          // services changed since the last takeDirty
+	routesChanged  notify.Broadcast         // notified when routesSequence changes
+	wake           chan struct{}            // signals the reconciler to take the dirty services
+	watchers       map[string]chan struct{} // by service; closed on its next change
 
 	revokedHosts    map[string]bool // hosts whose identity was revoked; only grows (ADR 0030)
 	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
@@ -46,6 +48,7 @@ func newStoreCache(digestKey string) *storeCache {
 		gateways:     map[string]service.Doc[service.Gateway]{},
 		hosts:        map[string]service.Doc[fleet.Host]{},
 		claims:       map[string]string{},
+		access:       exposure.NewIndex(),
 		corrupt:      map[store.Key]string{},
 		dirty:        map[string]bool{},
 		watchers:     map[string]chan struct{}{},
@@ -66,6 +69,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.services = map[string]*service.Snapshot{}
 	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
+	sc.access = exposure.NewIndex()
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
 		u.addDocument(d)
@@ -85,7 +89,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
-		routes = routes || change.Kind == service.KindRoutes
+		routes = routes || change.Kind == service.KindRoutes || change.Kind == exposure.Kind || change.Kind == exposure.KindPolicy
 		gateways = gateways || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
 		hosts = hosts || revoked || change.Kind == service.KindHost
@@ -99,6 +103,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 		routes = sc.updateRevokedSlotsLocked(sc.services) || routes
 	}
 	routes = sc.updateRevokedSlotsLocked(u.edited) || routes
+	routes = routes || u.changesPublishedSettings()
 	if routes {
 		sc.routesSequence = commit.Sequence
 		sc.routesChanged.Notify()
@@ -227,6 +232,10 @@ func (sc *storeCache) hostNames() []string {
 func (sc *storeCache) publishedRoutes() ([]routetable.Route, uint64) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+	return sc.publishedRoutesLocked(), sc.routesSequence
+}
+
+func (sc *storeCache) publishedRoutesLocked() []routetable.Route {
 	out := make([]routetable.Route, 0, len(sc.services))
 	for _, s := range sc.services {
 		if r, ok := publishedRoute(s); ok {
@@ -234,7 +243,7 @@ func (sc *storeCache) publishedRoutes() ([]routetable.Route, uint64) {
 			out = append(out, r)
 		}
 	}
-	return out, sc.routesSequence
+	return out
 }
 
 // publishedRoute returns the service's route table entry. It returns false if the route is unknown,

@@ -61,6 +61,7 @@ func decodeRecord[T any](u *cacheUpdate, d store.Document) (service.Doc[T], bool
 
 // addDocument decodes a store record and adds it to the cache.
 func (u *cacheUpdate) addDocument(d store.Document) {
+	u.cache.access.Put(d.Kind, d.Name, d.Version, d.Body)
 	if owner := state.OwnerOf(d.Key); owner != "" {
 		s := u.mutableSnapshot(owner)
 		state.Decode(s, d, u.cache.digestKey)
@@ -71,7 +72,7 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 	}
 	switch d.Kind {
 	case service.KindHostName:
-		if v, ok := decodeRecord[service.HostNameClaim](u, d); ok {
+		if v, ok := decodeRecord[service.HostNameClaim](u, d); ok && !v.Value.Exposed {
 			state.Decode(u.mutableSnapshot(v.Value.Service), d, u.cache.digestKey)
 			u.cache.claims[d.Name] = v.Value.Service
 		}
@@ -95,6 +96,7 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 
 func (u *cacheUpdate) removeDocument(k store.Key) {
 	delete(u.cache.corrupt, k)
+	u.cache.access.Delete(k.Kind, k.Name)
 	switch k.Kind {
 	case service.KindHostName:
 		if owner, ok := u.cache.claims[k.Name]; ok {

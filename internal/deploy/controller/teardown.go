@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
@@ -42,7 +42,7 @@ func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 		r.SetText("no routes to withdraw")
 		return nil
 	}
-	if err := t.publisher.publish(ctx, r, routetable.Route{Service: t.op.service, Deleted: true}); err != nil {
+	if err := t.publisher.publish(ctx, r, t.op.cluster.cache.tombstone(s)); err != nil {
 		return err
 	}
 	if err := t.publisher.awaitReachableAcks(ctx); err != nil {
@@ -111,8 +111,8 @@ func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// pendingDeletes returns the writes that delete the service's events, revisions, catalog and all
-// sagas except keepSagaID.
+// pendingDeletes returns the writes that delete the service's events, revisions, exposure, catalog
+// and all sagas except keepSagaID.
 func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	s := t.op.snapshot()
 	var out []any
@@ -126,6 +126,9 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	}
 	for _, d := range s.Revisions {
 		out = append(out, deleteDoc(key(service.KindRevision, d.Value.Name), d.Version))
+	}
+	if e := t.op.cluster.cache.exposureRecord(t.op.service); e.Exists() {
+		out = append(out, deleteDoc(key(exposure.Kind, t.op.service), e.Version))
 	}
 	if s.Catalog.Exists() {
 		out = append(out, deleteDoc(key(service.KindCatalog, t.op.service), s.Catalog.Version))

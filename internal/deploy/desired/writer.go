@@ -63,6 +63,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 			return err
 		}
 		c.Add(claim)
+		if err := w.requireNotExposed(ctx, name, &c.Tx); err != nil {
+			return err
+		}
 	}
 	if !c.newState.Deleted {
 		for _, host := range c.newState.HostNames {
@@ -99,7 +102,7 @@ func (w *Writer) claimHostName(ctx context.Context, c *change, host string) erro
 		return err
 	case !found:
 	case claim.Service != c.newState.Service:
-		if err := w.checkOwnerDeleted(ctx, claim.Service, host, &c.Tx); err != nil {
+		if err := w.checkOwnerDeleted(ctx, claim, host, &c.Tx); err != nil {
 			return err
 		}
 	case c.oldState != nil && !c.oldState.Deleted && slices.Contains(c.oldState.HostNames, host):
@@ -129,11 +132,13 @@ func generationConflictError(d service.Desired, hint string) error {
 
 // checkOwnerDeleted returns an error if the service that claimed a host name still exists. Otherwise
 // it makes tx conditional on that service's absence.
-func (w *Writer) checkOwnerDeleted(ctx context.Context, owner, host string, tx *records.Tx) error {
+func (w *Writer) checkOwnerDeleted(ctx context.Context, claim service.HostNameClaim, host string, tx *records.Tx) error {
+	owner := claim.Service
 	d, _, exists, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, owner)
 	switch {
 	case err != nil:
 		return err
+	case claim.Exposed: // released in the same commit as its exposure, so still in use
 	case !exists:
 		tx.RequireVersion(service.KindDesired, owner, 0)
 		return nil

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -177,39 +178,23 @@ func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *ser
 	return nil
 }
 
-// Service holds the stored records of one deployed service, omitting any that are corrupt.
-type Service struct {
-	Desired   service.Desired
-	Catalog   service.Catalog // the last successfully applied state
-	Routes    service.Routes
-	Revisions []service.Revision
-	Sagas     []saga.Record
-}
-
-// Services returns all deployed services by name.
-func (rd *Reader) Services(ctx context.Context) (map[string]*Service, error) {
-	all := map[string]*Service{}
-	lookup := func(name string) *Service { return cmp.Or(all[name], &Service{}) }
-	return all, cmp.Or(
-		forEachRecord(ctx, rd.Store, service.KindDesired, func(d service.Desired) { all[d.Service] = &Service{Desired: d} }),
-		forEachRecord(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { lookup(c.Service).Catalog = c }),
-		forEachRecord(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { lookup(r.Service).Routes = r }),
-		forEachRecord(ctx, rd.Store, service.KindRevision, func(r service.Revision) {
-			s := lookup(r.Service)
-			s.Revisions = append(s.Revisions, r)
-		}),
-		forEachRecord(ctx, rd.Store, service.KindSaga, func(r saga.Record) {
-			s := lookup(r.Owner)
-			s.Sagas = append(s.Sagas, r)
-		}),
-	)
-}
-
-// forEachRecord calls visit for every stored record of a kind, decoded as T.
-func forEachRecord[T any](ctx context.Context, st store.Store, kind string, visit func(T)) error {
-	all, err := records.List[T](ctx, st, kind, "")
-	for _, v := range all {
-		visit(v)
+// Services returns the records of all deployed services by name, without events and host names.
+func (rd *Reader) Services(ctx context.Context) (map[string]*service.Snapshot, error) {
+	all := map[string]*service.Snapshot{}
+	for _, kind := range []string{service.KindDesired, service.KindCatalog, service.KindRoutes, service.KindRevision, service.KindSaga} {
+		docs, _, err := rd.Store.List(ctx, store.Query{Kind: kind})
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range docs {
+			if kind == service.KindDesired {
+				all[d.Name] = &service.Snapshot{Service: d.Name}
+			}
+			if s := all[OwnerOf(d.Key)]; s != nil {
+				Decode(s, d, rd.Store.Incarnation())
+			}
+		}
 	}
-	return err
+	maps.DeleteFunc(all, func(_ string, s *service.Snapshot) bool { return !s.Desired.Exists() })
+	return all, nil
 }

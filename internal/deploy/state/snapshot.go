@@ -17,32 +17,41 @@ import (
 // twice if the store changes meanwhile, so a dependent write must still check record versions.
 func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.ClusterState, error) {
 	for attempt := 1; ; attempt++ {
-		s := &service.Snapshot{Service: name}
-		var first uint64
-		for _, q := range []store.Query{
-			{Kind: service.KindSaga, Prefix: name + "."},
-			{Kind: service.KindRevision, Prefix: name + "-"},
-			// An exact match sorts first.
-			{Kind: service.KindDesired, Prefix: name, Limit: 1},
-			{Kind: service.KindCatalog, Prefix: name, Limit: 1},
-			{Kind: service.KindRoutes, Prefix: name, Limit: 1},
-		} {
-			docs, sequence, err := rd.Store.List(ctx, q)
-			if err != nil {
-				return nil, nil, err
-			}
-			first = cmp.Or(first, sequence)
-			for _, d := range docs {
-				if OwnerOf(d.Key) == name {
-					Decode(s, d, rd.Store.Incarnation())
-				}
-			}
+		s, first, err := rd.readRecords(ctx, name)
+		if err != nil {
+			return nil, nil, err
 		}
 		cs, err := rd.readClusterState(ctx, &s.Corrupt)
 		if err != nil || cs.Sequence == first || attempt == 3 {
 			return s, cs, err
 		}
 	}
+}
+
+// readRecords returns a service's records and the store's sequence at the first read.
+func (rd *Reader) readRecords(ctx context.Context, name string) (*service.Snapshot, uint64, error) {
+	s := &service.Snapshot{Service: name}
+	var first uint64
+	for _, q := range []store.Query{
+		{Kind: service.KindSaga, Prefix: name + "."},
+		{Kind: service.KindRevision, Prefix: name + "-"},
+		// An exact match sorts first.
+		{Kind: service.KindDesired, Prefix: name, Limit: 1},
+		{Kind: service.KindCatalog, Prefix: name, Limit: 1},
+		{Kind: service.KindRoutes, Prefix: name, Limit: 1},
+	} {
+		docs, sequence, err := rd.Store.List(ctx, q)
+		if err != nil {
+			return nil, 0, err
+		}
+		first = cmp.Or(first, sequence)
+		for _, d := range docs {
+			if OwnerOf(d.Key) == name {
+				Decode(s, d, rd.Store.Incarnation())
+			}
+		}
+	}
+	return s, first, nil
 }
 
 // OwnerOf returns the service that a record belongs to, or "" if its key does not name one.

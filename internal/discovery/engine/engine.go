@@ -52,6 +52,11 @@ type Deployments interface {
 	HasService(service string) bool
 	// IsActive reports whether the service exists and is not being deleted.
 	IsActive(service string) bool
+	// IsExposed reports whether an operator has exposed the service.
+	IsExposed(service string) bool
+	// ViewAttributes returns a with the protocol and labels of the service, if it is deployed. A
+	// change advances the sequence that Routes returns.
+	ViewAttributes(service string, a view.Attributes) view.Attributes
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.

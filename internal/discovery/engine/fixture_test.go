@@ -203,6 +203,10 @@ func (l *fakeLeader) HasService(name string) bool {
 	return name == "s" && !l.deleted
 }
 
+func (l *fakeLeader) IsExposed(string) bool { return false }
+
+func (l *fakeLeader) ViewAttributes(_ string, a view.Attributes) view.Attributes { return a }
+
 func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
 
 func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
@@ -30,7 +31,13 @@ func (m serviceMap) get(name string) *serviceState {
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard.Policy())
-	ls.eval.SetAttributes(name, ls.settings.policy(name).Attributes())
+	ls.eval.SetAttributes(name, ls.attributes(name))
+	ls.eval.MarkDirty(name)
+}
+
+// attributes returns the settings to publish in a service's view.
+func (ls *leaderState) attributes(name string) view.Attributes {
+	return ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes())
 }
 
 // reconfigure applies changed settings to a service and its instances.
@@ -60,6 +67,7 @@ func (ls *leaderState) syncRoutes() {
 		if routed[r.Service] = true; ls.services[r.Service] == nil {
 			ls.applySettings(r.Service)
 		}
+		ls.eval.SetAttributes(r.Service, ls.attributes(r.Service))
 		ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
 		s := ls.services[r.Service]
 		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
@@ -78,10 +86,10 @@ func (ls *leaderState) syncRoutes() {
 }
 
 // forgetServices drops services that have neither a route nor an instance. Instances can outlive the
-// route, and some services never have one.
+// route, and some services never have one. An exposed service keeps its empty view for gateways.
 func (ls *leaderState) forgetServices() {
 	for name, s := range ls.services {
-		if !s.routed && len(ls.reg.ByService(name)) == 0 {
+		if !s.routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) {
 			ls.eval.RemoveService(name)
 			ls.engine.cfg.Publisher.Forget(name)
 			delete(ls.services, name)

@@ -133,7 +133,7 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	names = slices.AppendSeq(names, maps.Keys(ls.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
-		if !ls.leader.HasService(name) && len(ls.reg.ByService(name)) == 0 {
+		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && len(ls.reg.ByService(name)) == 0 {
 			for _, kind := range []string{KindContract, KindPolicy} {
 				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -107,8 +108,10 @@ func (e *Evaluator) SetRoute(r routetable.Route) {
 // SetAttributes sets the policy settings that are published with a service's endpoints. The evaluator
 // adds the route's tags and traffic shares, and the minimum healthy fraction.
 func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
-	e.service(name).policyAttrs = a
-	e.dirty[name] = true
+	if s := e.service(name); !viewdiff.EqualAttributes(&s.policyAttrs, &a) {
+		s.policyAttrs = a
+		e.dirty[name] = true
+	}
 }
 
 // AllowedCallers returns the callers that a service's policy allows. An empty list allows all.

@@ -91,6 +91,8 @@ func (s *sourceSink) Update(e source.Event) {
 	s.inv.put(s.inv.toRegistryInstance(id, s.traits.Deployed, e.Instance))
 	if e.Verified {
 		s.inv.cfg.Eval.ConfirmRemoval(e.Service)
+	} else if e.Terminating && !s.traits.Deployed {
+		s.inv.confirmIfExposed(e.Service)
 	}
 }
 

@@ -88,7 +88,7 @@ func NormalizeHostName(service, name string) (string, error) {
 		return "", Invalidf("NAME."+LocalDomain+" is reserved for service NAME; use another domain",
 			"host name %q is reserved for service %s", name, owner)
 	}
-	if strings.Contains(labels[0], TagSeparator) {
+	if strings.Contains(n, TagSeparator) {
 		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
 	}
 	return n, nil

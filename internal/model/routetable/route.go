@@ -106,6 +106,9 @@ type Split struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
+// AnyRevision stands for all instances in the Allowed list of a route that is dispatched from a view.
+const AnyRevision = "*"
+
 // Allows reports whether s.Allowed includes the revision with this name and UID.
 func (s Split) Allows(revision, uid string) bool {
 	for i, name := range s.Allowed {

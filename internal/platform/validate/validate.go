@@ -62,10 +62,11 @@ var stringRules = map[string]stringRule{
 
 // checkedByHandler lists the request fields that API handlers validate instead of this package.
 var checkedByHandler = map[string]bool{
-	"DeployRequest.template":  true, // commands and environment values are arbitrary text
-	"SetSecretRequest.values": true, // errors must not quote a secret
-	"Subscription.service":    true, // one bad name must not end the client's other subscriptions
-	"SubscriptionEdit.drop":   true,
+	"DeployRequest.template":    true, // commands and environment values are arbitrary text
+	"SetSecretRequest.values":   true, // errors must not quote a secret
+	"DeployRequest.annotations": true,
+	"Subscription.service":      true, // one bad name must not end the client's other subscriptions
+	"SubscriptionEdit.drop":     true,
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

@@ -159,6 +159,7 @@ type API struct {
 
 	services  *serviceAPI
 	secrets   *secretAPI
+	exposures *exposureAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -193,10 +194,12 @@ func New(c Config) *API {
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
+	access := &accessReader{state: reader, gateways: c.Gateways}
+	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, settings: serviceSettings,
+		views: c.Views, health: health, access: access,
 	}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
 	a.admin = &adminAPI{
@@ -228,6 +231,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
+	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))

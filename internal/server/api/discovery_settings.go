@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"connectrpc.com/connect"
@@ -16,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // GetContract returns a service's health contract.
@@ -68,6 +70,9 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 	if err != nil {
 		return nil, err
 	}
+	if p, _, err = a.withDeployedFields(ctx, name, p); err != nil {
+		return nil, err
+	}
 	out := &fairleadv1.ServicePolicy{}
 	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared}, structToProto(p, out))
 }
@@ -81,11 +86,33 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	if err := protoToStruct(req.Msg.GetPolicy(), &p); err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
 	}
+	effective, deployed, err := a.withDeployedFields(ctx, r.Service, p)
+	if err != nil {
+		return nil, err
+	}
+	if deployed {
+		if req.Msg.GetPolicy().GetProtocol() != "" && p.Protocol != effective.Protocol ||
+			len(p.Labels) > 0 && !maps.Equal(p.Labels, effective.Labels) {
+			return nil, errcode.New(errcode.Invalid, "omit them here, and use `fairlead deploy "+r.Service+"` with --protocol or --label",
+				"service %s takes its protocol and labels from its deployment", r.Service)
+		}
+		p.Protocol, p.Labels = view.HTTP, nil
+	}
 	if err := a.settings.SetPolicy(ctx, r, p, req.Msg.GetForce()); err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(p, out))
+	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(effective, out))
+}
+
+// withDeployedFields returns p with the protocol and labels of the service, if it is deployed.
+func (a *discoveryAPI) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
+	s, ix, err := a.state.AccessRecords(ctx, name)
+	if err != nil || !s.Deployed() {
+		return p, false, err
+	}
+	p.Protocol, p.Labels = s.Protocol(), ix.Labels(s)
+	return p, true, nil
 }
 
 // newChangeRequest prepares a change to a service's health contract or policy. The change commits

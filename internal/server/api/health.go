@@ -6,11 +6,13 @@ import (
 	"slices"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -98,6 +100,9 @@ func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 // checkServiceExists returns an error if a service has neither instances nor desired state.
 func (hr *healthReader) checkServiceExists(ctx context.Context, name string) error {
 	if all, _ := hr.sortedInstances(name); len(all) > 0 {
+		return nil
+	}
+	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed {
 		return nil
 	}
 	_, _, err := hr.state.Desired(ctx, name)

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -15,11 +16,12 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -42,7 +44,7 @@ type serviceAPI struct {
 	discovery Discovery
 	views     Views
 	health    *healthReader
-	settings  *settings.Store
+	access    *accessReader
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.
@@ -80,24 +82,41 @@ func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairle
 	if err != nil {
 		return nil, err
 	}
-	out := &fairleadv1.ListServicesResponse{}
-	for name, s := range deployed {
-		out.Services = append(out.Services, &fairleadv1.ServiceSummary{
-			Service: name, Source: ownership.Host, Url: a.publicURL(naming.LocalHost(name)),
-			Generation: s.Desired.Generation, ObservedGeneration: s.Catalog.ObservedGeneration,
-			Rollout: rollout.State(s.Desired, s.Catalog, s.Sagas), Revision: s.Catalog.Latest,
-			Health: healthProto(a.health.deployedHealth(s.Catalog, s.Routes, s.Revisions, w)),
-		})
+	ix, err := a.state.AccessIndex(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	sources := map[string]string{} // by service
+	for _, name := range ix.Exposed() {
+		sources[name] = "" // unknown while the service has no instances
 	}
 	for _, o := range owners {
-		if o.Source != ownership.Host && deployed[o.Service] == nil {
-			out.Services = append(out.Services, &fairleadv1.ServiceSummary{
-				Service: o.Service, Source: o.Source, Health: healthProto(a.health.registeredHealth(o.Service)),
-			})
+		if o.Source != ownership.Host {
+			sources[o.Service] = o.Source
 		}
 	}
-	slices.SortStableFunc(out.Services, func(x, y *fairleadv1.ServiceSummary) int { return cmp.Compare(x.GetService(), y.GetService()) })
+	for name := range deployed {
+		sources[name] = ownership.Host
+	}
+	out := &fairleadv1.ListServicesResponse{}
+	for _, name := range slices.Sorted(maps.Keys(sources)) {
+		s := cmp.Or(deployed[name], &service.Snapshot{Service: name})
+		out.Services = append(out.Services, a.summaryProto(s, sources[name], ix, w))
+	}
 	return connect.NewResponse(out), nil
+}
+
+func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposure.Index, cs *service.ClusterState) *fairleadv1.ServiceSummary {
+	d, c := s.Desired.Value, s.Catalog.Value
+	out := &fairleadv1.ServiceSummary{
+		Service: s.Service, Source: source, Labels: ix.Labels(s), Health: healthProto(a.health.snapshotHealth(s, cs)),
+		Generation: d.Generation, ObservedGeneration: c.ObservedGeneration, Revision: c.Latest,
+	}
+	out.Url, out.Access = a.access.describe(ix.Access(s))
+	if s.Desired.Exists() {
+		out.Rollout = rollout.State(d, c, convertAll(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))
+	}
+	return out
 }
 
 // ListRevisions returns a service's revisions, ordered by name.
@@ -135,7 +154,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 
 // publicURL returns the URL at which clients reach hostName through a gateway. The port is that of a
 // gateway, preferably a connected one. It is omitted if no gateway is known.
-func (a *serviceAPI) publicURL(hostName string) string {
+func (a *accessReader) publicURL(hostName string) string {
 	address := ""
 	for _, g := range a.gateways.States() {
 		if g.PublicAddress != "" && (address == "" || g.Connected) {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -13,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
@@ -33,12 +31,10 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 		d.Force = ulid.Make().String()
 	}
 	r, err := a.writer.Deploy(ctx, desiredStateRequest(ctx, m), d)
-	for _, x := range a.protocolAlerts(ctx, m.GetService()) {
-		r.Message = strings.TrimSpace(r.Message + "\nwarning: " + x.Message)
-	}
+	url, access := a.access.lookup(ctx, m.GetService())
 	return respond(&fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,
-		Url: a.publicURL(naming.LocalHost(m.GetService())),
+		Url: url, Access: access,
 	}, err)
 }
 
@@ -71,7 +67,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 				RetryAt: timestampProto(e.RetryAt),
 			}
 			if !e.Deleted {
-				out.Result.Url = a.publicURL(naming.LocalHost(m.GetService()))
+				out.Result.Url, out.Result.Access = a.access.lookup(ctx, m.GetService())
 			}
 		}
 		return stream.Send(out)

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // ExplainService reports a service's problems and their causes, by comparing its stored and observed
@@ -24,7 +25,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		return nil, err
 	}
 	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
-		return nil, a.state.NotFound(ctx, name)
+		return respond(a.explainExternal(ctx, name))
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
@@ -32,15 +33,39 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	health := a.health.snapshotHealth(s, w)
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
-		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
+		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
+	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() {
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
+	}
 	for _, section := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
 	}
 	return connect.NewResponse(out), nil
+}
+
+// explainExternal reports the reachability and health of a service that Fairlead does not deploy.
+func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairleadv1.ExplainServiceResponse, error) {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
+		return nil, err
+	}
+	access, err := a.state.Access(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	health := a.health.registeredHealth(name)
+	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
+	findings := slices.Concat(a.leader.ServiceAlerts(name), a.healthFindings(name, nil), a.deniedClientAlerts(ctx, name))
+	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
+		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
+	}
+	if len(findings) > 0 {
+		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
+	}
+	return out, nil
 }
 
 // healthFindings returns alerts for a service's failing instances, and for evidence that does not

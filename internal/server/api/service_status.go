@@ -17,7 +17,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -36,7 +35,6 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		Service:            name,
 		Generation:         d.Generation,
 		ObservedGeneration: catalog.ObservedGeneration,
-		Url:                a.publicURL(naming.LocalHost(name)),
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
@@ -46,6 +44,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
 	}
+	out.Url, out.Access = a.access.lookup(ctx, name)
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err
@@ -61,7 +60,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
-	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(ctx, name, catalog))
+	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
 	out.Revisions = convertAll(revisions, revisionProto)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
@@ -87,21 +86,12 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 	return &fairleadv1.StrandedCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
-// serviceAlerts returns a service's alerts from the leader, its policy and its catalog.
-func (a *serviceAPI) serviceAlerts(ctx context.Context, name string, c service.Catalog) alert.List {
+// serviceAlerts returns a service's alerts from the leader and its catalog.
+func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
 	const reason = "NeedsOperator"
 	out := a.leader.ServiceAlerts(name)
 	if c.NeedsOperator != "" && !slices.ContainsFunc(out, func(x alert.Alert) bool { return x.Reason == reason }) {
 		out = append(out, alert.Alert{Reason: reason, Message: c.NeedsOperator, Details: map[string]string{"service": name}})
-	}
-	return append(out, a.protocolAlerts(ctx, name)...)
-}
-
-// protocolAlerts warns if a service's policy sets a non-HTTP protocol, which gateways reject.
-func (a *serviceAPI) protocolAlerts(ctx context.Context, name string) (out alert.List) {
-	if p, _, err := a.settings.Policy(ctx, name); err == nil && p.Protocol != "" && p.Protocol != view.HTTP {
-		out.Add("UnsupportedProtocol", "The policy sets protocol {protocol}, so gateways respond with 501. "+
-			"Run `fairlead policy get {service}`.", string(p.Protocol), name)
 	}
 	return out
 }

@@ -92,6 +92,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.DiscoveryAPIServiceSetContractProcedure:     false,
 	fairleadv1connect.DiscoveryAPIServiceGetPolicyProcedure:       false,
 	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
+	fairleadv1connect.ExposureAPIServiceExposeProcedure:           false,
+	fairleadv1connect.ExposureAPIServiceUnexposeProcedure:         false,
 	fairleadv1connect.AdminAPIServiceListGatewaysProcedure:        false,
 	fairleadv1connect.AdminAPIServiceListHostsProcedure:           false,
 	fairleadv1connect.DiscoveryAPIServiceListProbersProcedure:     false,

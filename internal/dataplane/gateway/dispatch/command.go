@@ -35,9 +35,11 @@ const (
 	Full Reason = iota + 1
 	// DeadlineExceeded means that the first-byte deadline passed while the request was queued.
 	DeadlineExceeded
+	// NoInstances means that the queue dispatches from a view, which lists no usable instance.
+	NoInstances
 )
 
-func (r Reason) String() string { return [...]string{"none", "full", "deadline"}[r] }
+func (r Reason) String() string { return [...]string{"none", "full", "deadline", "no-instances"}[r] }
 
 // Command is an action that a Queue asks its caller to perform. Fields unused by Verb are zero.
 type Command struct {

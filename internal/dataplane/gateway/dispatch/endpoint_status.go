@@ -116,7 +116,7 @@ func (q *Queue) updateSelectable() {
 	all := q.Instances()
 	healthy, credits := 0, 0
 	for _, inst := range all {
-		inst.selectable = inst.state == Live && q.rules != nil && q.rules.AllowsRevision(inst.Revision, inst.RevisionUID) &&
+		inst.selectable = inst.state == Live && q.rules != nil && q.rules.allows(inst) &&
 			!q.rules.isSlotRevoked(inst.Slot)
 		inst.weight, inst.priority = view.FullWeight, 0
 		if s, known := q.statuses[inst.ID]; known {

@@ -25,6 +25,8 @@ type Instance struct {
 	RevisionUID string
 	// Slot is the name of the instance's slot. Set it before [Queue.Register].
 	Slot string
+	// FromView marks an instance that has no host. It gets its credits from [Queue.SetLimit].
+	FromView bool
 	// UserData is for the caller's use. The queue ignores it.
 	UserData any
 

@@ -19,6 +19,8 @@ type Rules struct {
 	// Splits lists the shares of the service's traffic that go to this queue. Each names the revisions
 	// that may serve it. The queue mixes their requests, so it uses only revisions common to all.
 	Splits []routetable.Split
+	// FromView selects the instances in the service's view instead of those that hosts offer.
+	FromView bool
 	// Hold keeps all requests queued.
 	Hold bool
 	// MaxWaiting is the queue limit for new requests. It is never zero.
@@ -34,6 +36,11 @@ type Rules struct {
 // AllowsRevision reports whether instances of the given revision may receive requests.
 func (r *Rules) AllowsRevision(revision, revisionUID string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, revisionUID) })
+}
+
+// allows reports whether inst comes from the route's source and is of an allowed revision.
+func (r *Rules) allows(inst *Instance) bool {
+	return inst.FromView == r.FromView && (r.FromView || r.AllowsRevision(inst.Revision, inst.RevisionUID))
 }
 
 // allowsRevisionName is like [Rules.AllowsRevision] but does not check the revision's UID.
@@ -71,6 +78,7 @@ func RulesByGroup(tableVersion view.Version, route routetable.Route) map[string]
 			out[s.Group] = r
 		}
 		r.Splits = append(r.Splits, s)
+		r.FromView = route.FromView()
 		r.Hold = r.Hold || s.Hold
 		r.Untagged = r.Untagged || s.Percent > 0
 		if s.Tag != "" {

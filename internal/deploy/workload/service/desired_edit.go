@@ -60,7 +60,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Force != "" {
 		next.Force = request.Force
 	}
-	if next.HostNames, err = normalizeHostNames(name, request.HostNames); err != nil {
+	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}
 	if err := next.applyTrafficFlags(request, catalog); err != nil {
@@ -69,9 +69,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	return next, next.Validate()
 }
 
-// normalizeHostNames returns the names in canonical form, sorted, without duplicates and without the
+// NormalizeHostNames returns the names in canonical form, sorted, without duplicates and without the
 // service's default host name.
-func normalizeHostNames(service string, names []string) ([]string, error) {
+func NormalizeHostNames(service string, names []string) ([]string, error) {
 	var out []string
 	for _, h := range names {
 		n, err := naming.NormalizeHostName(service, h)

@@ -302,10 +302,12 @@ func (p planner) planTrafficChange() Work {
 	if err != nil {
 		return Work{NeedsOperator: err.Error()}
 	}
-	if latest == c.Latest && slices.Equal(parts, c.Traffic) && slices.Equal(p.snapshot.DesiredFor(latest).AllHostNames(), c.HostNames) || p.hasWaitingSaga(WorkTraffic) {
+	d := p.snapshot.DesiredFor(latest)
+	sameAccess := slices.Equal(d.AllHostNames(), c.HostNames) && d.ClusterLocal == c.ClusterLocal
+	if latest == c.Latest && slices.Equal(parts, c.Traffic) && sameAccess || p.hasWaitingSaga(WorkTraffic) {
 		return Work{}
 	}
-	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.snapshot.Desired.Value.Generation)}
+	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic, host names or visibility", p.snapshot.Desired.Value.Generation)}
 }
 
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is

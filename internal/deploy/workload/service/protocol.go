@@ -25,3 +25,15 @@ func (t Template) checkProtocol() error {
 	}
 	return naming.Invalidf("use http, http2, grpc or tcp", "unknown protocol %q", t.Protocol)
 }
+
+// Protocol returns the protocol of the revision with the most published traffic, or else the
+// requested protocol.
+func (s *Snapshot) Protocol() view.Protocol {
+	t, highest := s.Desired.Value.Template, -1
+	for _, split := range s.Routes.Value.Current.Splits {
+		if r := s.Revision(split.Revision); r.Exists() && split.Percent > highest {
+			t, highest = r.Value.Template, split.Percent
+		}
+	}
+	return t.EffectiveProtocol()
+}

@@ -21,7 +21,6 @@ const (
 	KindRoutes          = "routes"     // service name
 	KindCatalog         = "catalog"    // service name
 	KindHostName        = "hostname"   // DNS name claimed by a service
-	KindExposure        = "exposure"   // service name
 	KindGateway         = "gateway"    // gateway name
 	KindHost            = "host"       // host name
 	KindDrill           = "drill"      // ULID of the drill
@@ -219,6 +218,8 @@ type TrafficShare struct {
 // name, and deleted once no route uses it.
 type HostNameClaim struct {
 	Service string `json:"service"`
+	// Exposed marks a claim that is written and deleted with the exposure of an external service.
+	Exposed bool `json:"exposed,omitempty"`
 }
 
 // Gateway is a gateway's membership record. It is written before the gateway gets its first route

@@ -71,23 +71,25 @@ func (s *Snapshot) EffectiveLatestRevision() string {
 // that it is applying, so that it can detect a newer request for a different split.
 const EffectDesiredTraffic = "desired traffic"
 
-// DesiredTrafficKey returns a string that changes whenever the desired traffic or host names do.
+// DesiredTrafficKey returns a string that changes with the desired traffic, host names or visibility.
 func (s *Snapshot) DesiredTrafficKey() string {
 	shares, err := s.DesiredShares(s.EffectiveLatestRevision())
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprint(shares, s.EffectiveDesired().AllHostNames())
+	d := s.EffectiveDesired()
+	return fmt.Sprint(shares, d.AllHostNames(), d.ClusterLocal)
 }
 
-// UpdatedCatalog returns the catalog with a new traffic split and latest revision. It also updates
-// the rollback history. keepWarmFor is how long the previous revision keeps running for a fast
-// rollback once it has no traffic.
+// UpdatedCatalog returns the catalog with a new traffic split and latest revision, and the
+// published visibility. It also updates the rollback history. keepWarmFor is how long the previous
+// revision keeps running for a fast rollback once it has no traffic.
 func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time.Time, keepWarmFor time.Duration) Catalog {
 	c := s.Catalog.Value
 	before, after := Primary(c.Traffic), Primary(shares)
 	served := c.Serves
 	c.Traffic, c.Latest = shares, latest
+	c.ClusterLocal = s.Routes.Value.Current.Visibility != routetable.Public
 	if before != "" && before != after {
 		c.PastPrimaries = append([]PastPrimary{{Revision: before, Ended: now}}, c.PastPrimaries...)
 		c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
@@ -157,7 +159,7 @@ func (s *Snapshot) BuildRoute(shares []TrafficShare, hostNames []string) routeta
 // AppliedRoute builds the route for the last successfully applied traffic split and host names.
 func (s *Snapshot) AppliedRoute() routetable.Route {
 	c := s.Catalog.Value
-	return s.BuildRoute(c.Traffic, c.HostNames)
+	return WithClusterLocal(s.BuildRoute(c.Traffic, c.HostNames), c.ClusterLocal)
 }
 
 // WithQueueing returns a copy of r that makes gateways queue all requests instead of forwarding them.

@@ -142,6 +142,9 @@ func (h *Harness) Expect(want ...string) {
 // noDeployments is a stub deploy controller that has no services.
 type noDeployments struct{}
 
+func (noDeployments) ViewAttributes(_ string, a view.Attributes) view.Attributes { return a }
+
+func (noDeployments) IsExposed(string) bool         { return false }
 func (noDeployments) HasService(string) bool        { return false }
 func (noDeployments) StoppingSlots(string) []string { return nil }
 func (noDeployments) IsHostExcluded(string) bool    { return false }

@@ -59,7 +59,8 @@ func ListStrict[T any](ctx context.Context, st store.Store, kind string) ([]T, e
 // Tx collects the checks and writes of one commit. The zero value is ready to use.
 type Tx struct {
 	store.Transaction
-	err error // first encoding error
+	Sequence uint64 // of the commit, once it has succeeded
+	err      error  // first encoding error
 }
 
 // RequireVersion makes the commit fail unless the record has this version. Zero means absent.
@@ -94,7 +95,9 @@ func (t *Tx) Commit(ctx context.Context, st store.Store) (err error) {
 	}
 	t.ID = ulid.Make().String()
 	for range 3 {
-		_, err = st.Apply(ctx, t.Transaction)
+		var result store.Result
+		result, err = st.Apply(ctx, t.Transaction)
+		t.Sequence = result.Sequence
 		if !errors.Is(err, store.ErrUnknown) || errors.Is(err, store.ErrGone) || ctx.Err() != nil {
 			break
 		}

@@ -1,0 +1,61 @@
+package controller
+
+import (
+	"maps"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// gatewayRoutes returns the gateways' routes and the store sequence of their last change. Routes and
+// the records that restrict them are read as of one commit, so no table shows a private service.
+func (sc *storeCache) gatewayRoutes() ([]routetable.Route, uint64) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.GatewayRoutes(sc.publishedRoutesLocked(), sc.services), sc.routesSequence
+}
+
+// tombstone returns the route that withdraws a service. It keeps the service's visibility, because
+// gateways can report that a service was deleted.
+func (sc *storeCache) tombstone(s *service.Snapshot) routetable.Route {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	visibility := max(s.Routes.Value.Current.Visibility, sc.access.Access(s).Visibility)
+	return routetable.Route{Service: s.Service, Deleted: true, Visibility: visibility}
+}
+
+func (sc *storeCache) exposureRecord(name string) service.Doc[exposure.Exposure] {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.Exposure(name)
+}
+
+// changesPublishedSettings reports whether the update changes the visibility, protocol or labels of
+// a routed service. These are published with the routes, but derived from other records.
+func (u *cacheUpdate) changesPublishedSettings() bool {
+	for name, after := range u.edited {
+		before := u.original[name]
+		if r, routed := publishedRoute(after); !routed || r.Deleted || before == nil {
+			continue
+		}
+		if before.ClusterLocal() != after.ClusterLocal() || before.Protocol() != after.Protocol() ||
+			!maps.Equal(before.EffectiveDesired().Labels, after.EffectiveDesired().Labels) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsExposed reports whether an operator has exposed the service.
+func (s State) IsExposed(service string) bool { return s.cache.exposureRecord(service).Exists() }
+
+// ViewAttributes returns a with the protocol and labels of the service, if it is deployed. A change
+// in the result also triggers RoutesChanged.
+func (s State) ViewAttributes(service string, a view.Attributes) view.Attributes {
+	if snapshot := s.cache.snapshot(service); snapshot.Deployed() {
+		a.Protocol, a.Labels = snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+	}
+	return a
+}

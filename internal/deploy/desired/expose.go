@@ -1,0 +1,146 @@
+package desired
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Expose creates or updates a service's exposure. It returns the exposure and the sequence of the
+// store commit that wrote it.
+func (w *Writer) Expose(ctx context.Context, r Request, edit exposure.Edit) (e exposure.Exposure, sequence uint64, err error) {
+	sequence, err = w.changeExposure(ctx, r, "expose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) (err error) {
+		old := ix.Exposure(r.Service)
+		e = old.Value
+		e.Service, e.By, e.External = r.Service, r.Author.By, !s.Deployed()
+		if e, err = e.With(edit); err != nil {
+			return err
+		}
+		if err := w.checkExposable(ctx, e, s, ix); err != nil {
+			return err
+		}
+		tx.Put(exposure.Kind, r.Service, old.Version, e)
+		return w.setExposedHostNames(ctx, tx, r.Service, e.HostNames)
+	})
+	return e, sequence, err
+}
+
+// Unexpose deletes a service's exposure, and returns the sequence of that store commit.
+func (w *Writer) Unexpose(ctx context.Context, r Request) (uint64, error) {
+	return w.changeExposure(ctx, r, "unexpose", func(tx *records.Tx, s *service.Snapshot, ix *exposure.Index) error {
+		old, before := ix.Exposure(r.Service), ix.Access(s)
+		if !old.Exists() {
+			hint := "to list exposed services, run: fairlead expose"
+			if before.Visibility == routetable.Public {
+				hint = "deployed services are public by default; to change that, run: fairlead deploy " + r.Service + " --visibility cluster-local"
+			}
+			return errcode.New(errcode.NotFound, hint, "service %s has no exposure to remove", r.Service)
+		}
+		ix.Delete(exposure.Kind, r.Service)
+		if ix.Access(s).Visibility < before.Visibility {
+			return errcode.New(errcode.Invalid, "if that is intended, first run: fairlead expose "+r.Service+" --visibility public",
+				"removing the exposure would make service %s reachable on more listeners", r.Service)
+		}
+		tx.Delete(exposure.Kind, r.Service, old.Version)
+		return w.setExposedHostNames(ctx, tx, r.Service, nil)
+	})
+}
+
+// changeExposure commits the writes that stage derives from the service's records, unless the service
+// is deployed or deleted meanwhile. action names the change in a deployed service's event log.
+func (w *Writer) changeExposure(
+	ctx context.Context, r Request, action string, stage func(*records.Tx, *service.Snapshot, *exposure.Index) error,
+) (sequence uint64, err error) {
+	if err := naming.CheckServiceName(r.Service); err != nil {
+		return 0, err
+	}
+	err = retryOnConflict(func() error {
+		s, ix, err := w.State.AccessRecords(ctx, r.Service)
+		if err != nil {
+			return err
+		}
+		if s.Desired.Value.Deleted {
+			return errcode.New(errcode.Conflict, "", "service %s is being deleted", r.Service)
+		}
+		var tx records.Tx
+		tx.RequireVersion(service.KindDesired, r.Service, s.Desired.Version)
+		if err := stage(&tx, s, ix); err != nil {
+			return err
+		}
+		if s.Desired.Exists() {
+			addEvent(&tx, event.Event{Service: r.Service, At: r.Author.At, Generation: s.Desired.Value.Generation}.
+				WithAlert(alert.New("ExposureChanged", "{change} requested by {by}", action, cmp.Or(r.Author.By, "unknown"))))
+		}
+		err = tx.Commit(ctx, w.Store)
+		sequence = tx.Sequence
+		return err
+	})
+	return sequence, err
+}
+
+// checkExposable returns an error if the service does not exist, or e cannot have its effect.
+func (w *Writer) checkExposable(ctx context.Context, e exposure.Exposure, s *service.Snapshot, ix *exposure.Index) error {
+	owner, err := ownership.Owner(ctx, w.Store, e.Service)
+	switch {
+	case err != nil:
+		return err
+	case e.External && owner == "" && !ix.Exposure(e.Service).Exists():
+		return errcode.New(errcode.NotFound, "register an instance first; to list services, run: fairlead get",
+			"service %q not found", e.Service)
+	case ix.Access(s).Reason == exposure.ReasonTCP:
+		return errcode.New(errcode.Invalid, "for its addresses, run: fairlead resolve "+e.Service,
+			"cannot expose %s: gateways do not carry tcp", e.Service)
+	case s.ClusterLocal() && !e.ClusterLocal:
+		return errcode.New(errcode.Invalid,
+			"add --visibility cluster-local, or first run: fairlead deploy "+e.Service+" --visibility public",
+			"cannot expose %s on public listeners: it is deployed as cluster-local", e.Service)
+	}
+	return nil
+}
+
+// setExposedHostNames claims hosts for a service's exposure, and releases its other claims.
+func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, hosts []string) error {
+	own := service.HostNameClaim{Service: name, Exposed: true}
+	for _, host := range hosts {
+		claim, version, found, err := records.Get[service.HostNameClaim](ctx, w.Store, service.KindHostName, host)
+		if found && claim != own {
+			err = w.checkOwnerDeleted(ctx, claim, host, tx)
+		}
+		if err != nil {
+			return err
+		}
+		tx.Put(service.KindHostName, host, version, own)
+	}
+	// The previous exposure may be corrupt, so its claims are found by listing.
+	docs, _, err := w.Store.List(ctx, store.Query{Kind: service.KindHostName})
+	for _, d := range docs {
+		var claim service.HostNameClaim
+		if json.Unmarshal(d.Body, &claim) == nil && claim == own && !slices.Contains(hosts, d.Name) {
+			tx.Delete(d.Kind, d.Name, d.Version)
+		}
+	}
+	return err
+}
+
+// requireNotExposed keeps a new deployed service from inheriting an external service's exposure.
+func (w *Writer) requireNotExposed(ctx context.Context, name string, tx *records.Tx) error {
+	e, version, _, err := records.Get[exposure.Exposure](ctx, w.Store, exposure.Kind, name)
+	if e.External {
+		return errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexpose "+name,
+			"the name %s belongs to an exposed service that Fairlead does not deploy", name)
+	}
+	tx.RequireVersion(exposure.Kind, name, version)
+	return err
+}

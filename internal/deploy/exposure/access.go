@@ -1,0 +1,85 @@
+package exposure
+
+import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Reasons for a service's visibility.
+const (
+	ReasonPublic           alert.Reason = "Public"
+	ReasonExposed          alert.Reason = "Exposed"
+	ReasonClusterLocal     alert.Reason = "ClusterLocal"
+	ReasonCallerRestricted alert.Reason = "CallerRestricted"
+	ReasonNotExposed       alert.Reason = "NotExposed"
+	ReasonTCP              alert.Reason = "TCPService"
+	ReasonCorrupt          alert.Reason = "AccessRecordCorrupt"
+)
+
+// Access is the decision on which gateway listeners serve a service.
+type Access struct {
+	Service    string
+	Visibility routetable.Visibility
+	Reason     alert.Reason
+	HostNames  []string // starting with NAME.localhost
+	// Restricted is set if the service's policy lists allowed callers.
+	Restricted bool
+}
+
+// Access decides how the service can be reached. s is empty if the service is not deployed.
+func (ix *Index) Access(s *service.Snapshot) Access {
+	e, p := ix.exposures[s.Service], ix.policies[s.Service]
+	protocol, hosts, clusterLocal := p.Value.Protocol, e.Value.HostNames, e.Value.ClusterLocal
+	if s.Deployed() {
+		protocol, hosts = s.Protocol(), s.EffectiveDesired().HostNames
+		clusterLocal = clusterLocal || s.ClusterLocal()
+	}
+	a := Access{
+		Service: s.Service, Visibility: routetable.Hidden, Restricted: len(p.Value.AllowedCallers) > 0,
+		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
+	}
+	switch {
+	case protocol == view.TCP:
+		a.Reason = ReasonTCP
+	case e.corrupt, p.corrupt && !e.Exists():
+		a.Reason = ReasonCorrupt
+	case !s.Deployed() && !e.Value.External:
+		a.Reason = ReasonNotExposed
+	case a.Restricted && !e.Exists():
+		a.Reason = ReasonCallerRestricted
+	case clusterLocal:
+		a.Visibility, a.Reason = routetable.Internal, ReasonClusterLocal
+	case e.Exists():
+		a.Visibility, a.Reason = routetable.Public, ReasonExposed
+	default:
+		a.Visibility, a.Reason = routetable.Public, ReasonPublic
+	}
+	return a
+}
+
+// unreachableCauses explains each reason for which no listener serves a service.
+var unreachableCauses = map[alert.Reason]string{
+	ReasonTCP:        "they do not carry tcp. For its addresses, run `fairlead resolve {service}`.",
+	ReasonNotExposed: "it is not exposed. To change that, run `fairlead expose {service}`.",
+	ReasonCallerRestricted: "its policy restricts callers. " +
+		"To admit every client of a gateway, run `fairlead expose {service}`.",
+	ReasonCorrupt: "its stored policy or exposure is corrupt. " +
+		"Replace it with `fairlead policy set` or `fairlead expose {service}`.",
+}
+
+// Condition describes the decision for operators. The detail "visibility" is always set.
+func (a Access) Condition() alert.Alert {
+	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String()}}
+	switch a.Visibility {
+	case routetable.Public:
+		c = c.Append("Reachable on all gateway listeners as {hosts}.", a.HostNames)
+	case routetable.Internal:
+		c = c.Append("Cluster-local: reachable as {hosts} only at a gateway's --internal-listen address.", a.HostNames)
+	default:
+		return c.Append("Not reachable through gateways: "+unreachableCauses[a.Reason], a.Service)
+	}
+	return c.AppendIf(a.Restricted, " The policy's allowedCallers does not apply to these requests.")
+}

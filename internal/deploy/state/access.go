@@ -1,0 +1,72 @@
+package state
+
+import (
+	"context"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// AccessIndex reads the exposures and policies of the services whose names have the prefix.
+func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Index, error) {
+	ix := exposure.NewIndex()
+	for _, kind := range []string{exposure.Kind, exposure.KindPolicy} {
+		docs, _, err := rd.Store.List(ctx, store.Query{Kind: kind, Prefix: prefix})
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range docs {
+			ix.Put(d.Kind, d.Name, d.Version, d.Body)
+		}
+	}
+	return ix, nil
+}
+
+// AccessRecords reads the records that decide how a service can be reached.
+func (rd *Reader) AccessRecords(ctx context.Context, name string) (*service.Snapshot, *exposure.Index, error) {
+	s, _, err := rd.readRecords(ctx, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	ix, err := rd.AccessIndex(ctx, name)
+	return s, ix, err
+}
+
+// Access returns how a service of any source can be reached through gateways.
+func (rd *Reader) Access(ctx context.Context, name string) (exposure.Access, error) {
+	s, ix, err := rd.AccessRecords(ctx, name)
+	if err != nil {
+		return exposure.Access{}, err
+	}
+	return ix.Access(s), nil
+}
+
+// AwaitGateways waits until every connected gateway serves and has saved the route table of the
+// given store commit, or timeout has passed. It returns the registered gateways that have not.
+func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout time.Duration) ([]string, error) {
+	members, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, "")
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	current := func(v view.Version) bool { return v.Incarnation == rd.Store.Incarnation() && v.Counter >= sequence }
+	for {
+		var pending []string
+		connected := false
+		for _, g := range service.KnownGateways(members, rd.Gateways.States(), 0) {
+			if serving, persisted := g.TableVersions(); !current(serving) || !current(persisted) {
+				pending = append(pending, g.Name)
+				connected = connected || g.State != nil && g.State.Connected
+			}
+		}
+		if !connected || !retry.Sleep(ctx, 20*time.Millisecond) {
+			return pending, nil
+		}
+	}
+}

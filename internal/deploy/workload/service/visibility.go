@@ -1,0 +1,37 @@
+package service
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// Deployed reports whether the service has a desired state or, if that is lost, any live route.
+func (s *Snapshot) Deployed() bool {
+	return s.Desired.Exists() || s.Catalog.Exists() || s.Routes.Exists() && !s.Routes.Value.Current.Deleted
+}
+
+// ClusterLocal reports whether the requested, applied or published state is cluster-local. A service
+// thus becomes private when that is requested, but public only when the deploy has succeeded.
+func (s *Snapshot) ClusterLocal() bool {
+	published := s.Routes.Value.Current
+	return s.EffectiveDesired().ClusterLocal || s.Catalog.Value.ClusterLocal ||
+		!published.Deleted && published.Visibility != routetable.Public
+}
+
+// WithClusterLocal returns r, limited to the internal listener if clusterLocal is set.
+func WithClusterLocal(r routetable.Route, clusterLocal bool) routetable.Route {
+	if clusterLocal {
+		r.Visibility = routetable.Internal
+	}
+	return r
+}
+
+// CheckRouteSettings applies the limits for deployed services to another service's route settings.
+func CheckRouteSettings(name string, hostNames []string, concurrency int, requestTimeout time.Duration) error {
+	return cmp.Or(
+		Desired{Service: name, HostNames: hostNames}.checkHostNames(),
+		Template{Concurrency: concurrency, RequestTimeout: requestTimeout}.checkConcurrencyAndTimeouts(),
+	)
+}

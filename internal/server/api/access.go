@@ -1,0 +1,35 @@
+package api
+
+import (
+	"context"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// accessReader describes how services can be reached through gateways.
+type accessReader struct {
+	state    *state.Reader
+	gateways state.GatewayLister
+}
+
+// lookup is like describe for the named service. The result is only informative, so it is empty if
+// the store fails.
+func (a *accessReader) lookup(ctx context.Context, name string) (url string, access *fairleadv1.Condition) {
+	decision, err := a.state.Access(ctx, name)
+	if err != nil {
+		return "", nil
+	}
+	return a.describe(decision)
+}
+
+// describe explains a decision. url is empty unless public listeners serve the service.
+func (a *accessReader) describe(decision exposure.Access) (url string, access *fairleadv1.Condition) {
+	if decision.Visibility == routetable.Public {
+		url = a.publicURL(naming.LocalHost(decision.Service))
+	}
+	return url, conditionProto(decision.Condition())
+}
