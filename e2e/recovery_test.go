@@ -63,7 +63,7 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *cluster, f 
 		p.assertServing(name, rev1(name))
 		c.expect(rev1(name))
 		for _, r := range p.status(name).Revisions {
-			if r.Name == rev2(name) && r.State == "serving" {
+			if r.Name == rev2(name) && r.State == "active" {
 				t.Errorf("failed revision %s is marked as serving", r.Name)
 			}
 		}

@@ -82,7 +82,7 @@ func TestHealth_EjectsErrorRateOutlier(t *testing.T) {
 	if degraded < 0 || out < degraded {
 		t.Errorf("the instance was not degraded before it was ejected:\n%s", history)
 	}
-	if s := w.status("hello").Instances[0]; s.Eligibility != "ineligible" || s.State != "live" {
+	if s := w.status("hello").Instances[0]; s.Eligibility != "ineligible" || s.State != "unhealthy" {
 		t.Errorf("instance status = %+v, want live and ineligible", s)
 	}
 }

@@ -16,6 +16,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonNoInstances:         "no instances",
 	service.ReasonHostUnreachable:     "host unreachable",
 	service.ReasonHostRevoked:         "host revoked",
+	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
 	service.ReasonInstancesNotRunning: "instances not running",
 }

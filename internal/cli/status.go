@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -74,7 +73,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	if len(s.GetRevisions()) > 0 {
 		p.line("")
-		p.printRevisions(s.GetRevisions(), s.GetTraffic()...)
+		p.printRevisions(s.GetRevisions())
 	}
 	if len(s.GetInstances()) > 0 {
 		p.line("")
@@ -171,14 +170,10 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	}
 }
 
-func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus, traffic ...*fairleadv1.TrafficShare) {
+func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
 	var rows [][]string
 	for _, r := range revisions {
-		state, routed := r.GetState(), func(t *fairleadv1.TrafficShare) bool { return t.GetRevision() == r.GetName() }
-		if state == string(service.RevisionServing) && len(traffic) > 0 && !slices.ContainsFunc(traffic, routed) {
-			state = "standby"
-		}
-		rows = append(rows, []string{r.GetName(), state, formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
+		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
 	p.printTable("REVISION STATE CREATED DIGEST REASON", rows)
 }

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -98,7 +99,7 @@ func (h *housekeeper) recordExits(ctx context.Context) error {
 	var staged []any
 	for _, e := range list {
 		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
-			alert.Alert{Reason: "InstanceExited", Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
+			alert.Alert{Reason: alert.Reason(cmp.Or(e.LastReason, "InstanceExited")), Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
 	}
 	if _, err := h.op.commit(ctx, staged...); err != nil {
 		h.op.log.Warn("cannot record instance exit events", "service", h.op.service, "error", err)

@@ -19,6 +19,7 @@ func (e *explainer) actions() (out alert.List) {
 	if e.IsLeader {
 		for _, rev := range e.stored.ActiveRevisions() {
 			out = append(out, rev.Value.SpreadWarnings(e.cluster)...)
+			out = append(out, e.restartAdvice(rev.Value)...)
 		}
 	}
 	r, busy := e.currentSaga()
@@ -57,6 +58,24 @@ func (e *explainer) orphanedRouteAlerts() (out alert.List) {
 			out.Add("OrphanedService", "The store has no route for {service}, but gateway {gateway} serves it. "+
 				"Deploy it again, or run `fairlead delete {service}`.", e.stored.Service, g.Name)
 		}
+	}
+	return out
+}
+
+// restartAdvice reports a revision's instances that keep restarting, or that may need a restart.
+func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
+	count := map[service.InstanceHealth]int{}
+	for _, slot := range r.Slots {
+		count[r.SlotHealth(slot, e.cluster, e.Verdicts)]++
+	}
+	if n := count[service.InstanceCrashing]; n > 0 {
+		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
+			n, len(r.Slots), r.Name, r.Service)
+	}
+	if n := count[service.InstanceUnhealthy]; n > 0 && r.Template.Probes.Liveness.Type == "" {
+		out.Add("NoLivenessProbe", "{count} of {total} instances of {revision} are unhealthy, and it has no liveness probe. "+
+			"If they are hung, run `fairlead restart {service}`. To restart hung instances automatically: "+
+			"`fairlead deploy {service} --liveness-probe httpGet.path=/healthz`.", n, len(r.Slots), r.Name, r.Service)
 	}
 	return out
 }

@@ -110,7 +110,7 @@ func (e *explainer) describeProcesses() (out alert.List) {
 	}
 	for _, i := range e.cluster.ByService[e.stored.Service] {
 		if i.State != fleet.InstanceExited && !e.stored.Revision(i.Revision).Value.HasSlotFor(i) {
-			out.Add("StrayProcess", "{slot} on {host}: {state}; no longer needed, so it will be stopped.", i.Slot, i.Host, e.cluster.ProcessState(i))
+			out.Add("StrayProcess", "{slot} on {host}: {state}; no longer needed, so it will be stopped.", i.Slot, i.Host, e.cluster.ProcessState(i, e.Verdicts[i.ID]))
 		}
 	}
 	return out
@@ -129,7 +129,7 @@ func (e *explainer) describeSlot(r service.Revision, slot service.Slot, leaving 
 	}
 	h := e.cluster.Hosts[slot.Host]
 	for _, i := range r.Processes(slot.ID, e.cluster) {
-		out = append(out, line(i.Host, e.cluster.ProcessState(i)).
+		out = append(out, line(i.Host, e.cluster.ProcessState(i, e.Verdicts[i.ID])).
 			AppendIf(i.Pid != 0, ", pid {pid}", i.Pid).
 			AppendIf(i.Restarts > 0, ", restarts {restarts}", i.Restarts).
 			AppendIf(i.Detail != "" && i.Detail != i.ExitStatus, ", {detail}", i.Detail).

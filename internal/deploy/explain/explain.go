@@ -17,11 +17,12 @@ type Input struct {
 	Snapshot      *service.Snapshot
 	Cluster       *service.ClusterState // live state of hosts, instances and gateways
 	Health        service.Health
-	IsLeader      bool                  // whether hosts and gateways report to this replica
-	PendingStops  []service.PendingStop // instance stops that are waiting for clients
-	ServiceAlerts alert.List            // most severe first
-	DeniedClients alert.List            // clients that were refused access to the service
-	OtherAlerts   alert.List            // alerts about instance health and the whole cluster
+	Verdicts      map[string]service.InstanceHealth // by instance ID
+	IsLeader      bool                              // whether hosts and gateways report to this replica
+	PendingStops  []service.PendingStop             // instance stops that are waiting for clients
+	ServiceAlerts alert.List                        // most severe first
+	DeniedClients alert.List                        // clients that were refused access to the service
+	OtherAlerts   alert.List                        // alerts about instance health and the whole cluster
 	Now           time.Time
 }
 

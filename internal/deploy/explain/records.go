@@ -186,10 +186,7 @@ func (e *explainer) describeRevisions() (out alert.List) {
 // describeRetention explains why the revision has not been cleaned up, and when it will be.
 func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	add := func(reason alert.Reason, template string, values ...any) {
-		a := alert.New(reason, "{revision} ({state}) ", r.Name, r.State)
-		if r.State == service.RevisionServing { // means deployed, with or without traffic
-			a.Message = r.Name + " "
-		}
+		a := alert.New(reason, "{revision} ({state}) ", r.Name, e.stored.Catalog.Value.RevisionState(r))
 		out = append(out, a.Append(template, values...))
 	}
 	switch c := e.stored.Catalog.Value; {

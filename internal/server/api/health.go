@@ -28,14 +28,19 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
-	all, _ := hr.sortedInstances(c.Service)
+	h := service.DeployedHealth(c, revisions, cluster, hr.verdicts(c.Service))
+	h.Restoring = routes.Withheld
+	return h
+}
+
+// verdicts returns discovery's assessment of a service's instances, by instance ID.
+func (hr *healthReader) verdicts(name string) map[string]service.InstanceHealth {
+	all, _ := hr.discovery.InstanceStatuses(name)
 	verdicts := make(map[string]service.InstanceHealth, len(all))
 	for _, s := range all {
 		verdicts[s.ID] = instanceHealth(s)
 	}
-	h := service.DeployedHealth(c, revisions, cluster, verdicts)
-	h.Restoring = routes.Withheld
-	return h
+	return verdicts
 }
 
 // registeredHealth returns the health of a service with self-registered or static instances.

@@ -70,6 +70,15 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"one exited": {func(w *fixture) {
 			w.hosts[0].Instances[0].State = fleet.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},
+		"one fails its readiness probe": {func(w *fixture) {
+			w.hosts[0].Instances[0].State = fleet.InstanceUnhealthy
+		}, degraded, service.ReasonInstancesUnhealthy, 1},
+		"one is live between crashes": {func(w *fixture) {
+			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, 5*time.Second
+		}, degraded, service.ReasonCrashLoop, 1},
+		"one recovered from a crash loop": {func(w *fixture) {
+			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, fleet.StableAfter
+		}, ready, "", 2},
 		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
 				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{

@@ -124,8 +124,12 @@ func (a *serviceAPI) ListRevisions(ctx context.Context, req *connect.Request[fai
 	if _, _, err := a.state.Desired(ctx, req.Msg.GetService()); err != nil {
 		return nil, err
 	}
+	catalog, _, _, err := records.Get[service.Catalog](ctx, a.store, service.KindCatalog, req.Msg.GetService())
+	if err != nil {
+		return nil, err
+	}
 	all, err := a.state.Revisions(ctx, req.Msg.GetService())
-	return respond(&fairleadv1.ListRevisionsResponse{Revisions: convertAll(all, revisionProto)}, err)
+	return respond(&fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err)
 }
 
 // ListEvents returns a service's most recent events, oldest first.

@@ -33,6 +33,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	health := a.health.snapshotHealth(s, w)
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
+		Verdicts:      a.health.verdicts(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),

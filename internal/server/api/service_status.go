@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -61,7 +62,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
-	out.Revisions = convertAll(revisions, revisionProto)
+	out.Revisions = revisionsProto(revisions, catalog)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)
@@ -96,11 +97,13 @@ func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
 	return out
 }
 
-func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
-	return &fairleadv1.RevisionStatus{
-		Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt), Reason: r.Reason,
-		ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
-	}
+func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {
+	return convertAll(revisions, func(r service.Revision) *fairleadv1.RevisionStatus {
+		return &fairleadv1.RevisionStatus{
+			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt),
+			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
+		}
+	})
 }
 
 // deploymentProto describes the unfinished saga, or else the latest. It returns nil if there is none.
@@ -193,12 +196,12 @@ func (a *serviceAPI) instanceStatuses(name string, revisions []service.Revision,
 	return out
 }
 
-func instanceProto(i fleet.Instance, verdict string, cluster *service.ClusterState) *fairleadv1.InstanceStatus {
+func instanceProto(i fleet.Instance, health engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
-		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i)),
+		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(cluster.ProcessState(i, instanceHealth(health))),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
-		Eligibility: cmp.Or(verdict, "unknown"),
-		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
+		Eligibility: cmp.Or(string(health.Verdict), "unknown"), ExitReason: string(i.ExitReason),
+		Address: i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
 	}
 	h := cluster.Hosts[i.Host]
 	if h.Reachable() || i.State == fleet.InstanceExited {
@@ -234,11 +237,11 @@ func slotState(i fleet.Instance, revisions []service.Revision) string {
 	return "stray"
 }
 
-func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]string {
-	out := map[string]string{}
+func (a *serviceAPI) verdictsByInstanceID(serviceName string) map[string]engine.InstanceStatus {
+	out := map[string]engine.InstanceStatus{}
 	all, _ := a.health.sortedInstances(serviceName)
 	for _, s := range all {
-		out[s.ID] = string(s.Verdict)
+		out[s.ID] = s
 	}
 	return out
 }

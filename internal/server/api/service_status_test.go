@@ -58,7 +58,7 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 		if r := s.Routes; r.Version != want || r.Gateways != 3 || r.Acknowledged != 1 || !slices.Equal(r.Behind, []string{"gw-b", "gw-c"}) || r.Traffic[0].RequestGroup != "hello-00001" {
 			t.Errorf("routes %v, want version %s", s.Routes, want)
 		}
-		if len(s.Revisions) != 1 || s.Revisions[0].State != "serving" || s.Revisions[0].CreatedAt.AsTime().Unix() != 7 {
+		if len(s.Revisions) != 1 || s.Revisions[0].State != "active" || s.Revisions[0].CreatedAt.AsTime().Unix() != 7 {
 			t.Errorf("revisions %v", s.Revisions)
 		}
 		if len(s.Instances) != 1 || s.Instances[0].Pid != 42 || s.Instances[0].Host != "h1" || s.Instances[0].Zone != "a" || s.Instances[0].Eligibility != "unknown" || s.Instances[0].Restarts != 2 {

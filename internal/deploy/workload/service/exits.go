@@ -19,11 +19,16 @@ type SlotExit struct {
 	New        int    // exits since the last event
 	Total      int    // exits since the last requested restart
 	LastStatus string // description of the most recent exit
+	LastReason fleet.ExitReason
 }
 
 // Text returns the event message.
 func (e SlotExit) Text() string {
-	text := fmt.Sprintf("instance %s on host %s exited unexpectedly", e.Slot.ID, e.Slot.Host)
+	verb := "exited unexpectedly"
+	if e.LastReason != "" {
+		verb = "was terminated"
+	}
+	text := fmt.Sprintf("instance %s on host %s %s", e.Slot.ID, e.Slot.Host, verb)
 	if e.LastStatus != "" {
 		text += ": " + e.LastStatus
 	}
@@ -44,7 +49,7 @@ func (s *Snapshot) UnrecordedExits(cs *ClusterState) []SlotExit {
 				continue
 			}
 			if n := cs.ExitsToRecord(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
-				out = append(out, SlotExit{Slot: slot, Revision: r.Value, New: n, Total: all, LastStatus: lastExitText(i)})
+				out = append(out, SlotExit{Slot: slot, Revision: r.Value, New: n, Total: all, LastStatus: lastExitText(i), LastReason: i.ExitReason})
 			}
 		}
 	}

@@ -26,6 +26,7 @@ const (
 	ReasonNoInstances         HealthReason = "NoInstances"
 	ReasonHostUnreachable     HealthReason = "HostUnreachable"
 	ReasonHostRevoked         HealthReason = "HostRevoked"
+	ReasonCrashLoop           HealthReason = "CrashLoop"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 )
@@ -35,6 +36,7 @@ type InstanceHealth int
 
 const (
 	InstancePending   InstanceHealth = iota // not running, or not ready yet
+	InstanceCrashing                        // in a crash loop
 	InstanceUnhealthy                       // failing its health checks
 	InstanceHealthy
 )
@@ -47,6 +49,8 @@ type Health struct {
 	UnreachableHosts []string
 	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
 	HostRevoked bool
+	// CrashLoop is true if a desired instance is in a crash loop. It counts as unhealthy.
+	CrashLoop bool
 	// Observed is false if this control plane has no current information about the instances.
 	Observed bool
 	// Restoring is true after a restore from backup, until the restored routes are published. Clients
@@ -63,8 +67,9 @@ func (h *Health) Add(i InstanceHealth) {
 	switch i {
 	case InstanceHealthy:
 		h.Healthy++
-	case InstanceUnhealthy:
+	case InstanceUnhealthy, InstanceCrashing:
 		h.Unhealthy++
+		h.CrashLoop = h.CrashLoop || i == InstanceCrashing
 	default:
 		h.Pending++
 	}
@@ -93,6 +98,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonHostRevoked
 	case h.Unreachable > 0:
 		return impaired, ReasonHostUnreachable
+	case h.CrashLoop:
+		return impaired, ReasonCrashLoop
 	case h.Unhealthy > 0:
 		return impaired, ReasonInstancesUnhealthy
 	case h.Pending > 0:
@@ -144,9 +151,13 @@ func (r Revision) SlotHealth(slot Slot, cs *ClusterState, verdicts map[string]In
 		if !evaluated {
 			verdict = InstanceHealthy
 		}
-		state := cs.ProcessState(i)
-		if state == fleet.InstanceLive || state == fleet.InstanceStarting && verdict == InstanceUnhealthy {
+		switch cs.ProcessState(i, verdict) {
+		case fleet.InstanceLive:
 			best = max(best, verdict)
+		case fleet.InstanceUnhealthy:
+			best = max(best, InstanceUnhealthy)
+		case InstanceCrashLoop:
+			best = max(best, InstanceCrashing)
 		}
 	}
 	return best
@@ -159,23 +170,48 @@ func (cs *ClusterState) HostUnreachable(host string) bool {
 	return !h.Reachable() && !h.Left && !cs.IsRetired(host) && !cs.Revoked[host] && cs.ReachableOnlyVia(host) == ""
 }
 
-// States that ProcessState returns in place of a host's outdated report.
+// States that ProcessState returns in addition to those that hosts report.
 const (
+	InstanceCrashLoop       fleet.InstanceState = "crash-loop"
 	InstanceHostUnreachable fleet.InstanceState = "host-unreachable"
 	InstanceHostRetired     fleet.InstanceState = "host-retired"
 	InstanceHostRevoked     fleet.InstanceState = "host-revoked"
 )
 
 // ProcessState returns i's state for display, or its host's state if the report may be outdated.
-func (cs *ClusterState) ProcessState(i fleet.Instance) fleet.InstanceState {
+// verdict is discovery's assessment of the instance.
+func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) fleet.InstanceState {
 	switch {
-	case i.State == fleet.InstanceExited:
+	case i.State == fleet.InstanceExited && !i.CrashLooping():
 	case cs.IsRetired(i.Host):
 		return InstanceHostRetired
 	case cs.Revoked[i.Host]:
 		return InstanceHostRevoked
 	case cs.HostUnreachable(i.Host):
 		return InstanceHostUnreachable
+	case i.State == fleet.InstanceDraining:
+	case i.CrashLooping():
+		return InstanceCrashLoop
+	case verdict == InstanceUnhealthy:
+		return fleet.InstanceUnhealthy
 	}
 	return i.State
+}
+
+// States that RevisionState returns in place of [RevisionServing]. They are never stored.
+const (
+	RevisionActive  RevisionState = "active"  // has a share of the traffic or a tag
+	RevisionStandby RevisionState = "standby" // deployed, but receives no requests
+)
+
+// RevisionState returns r's state for display.
+func (c Catalog) RevisionState(r Revision) RevisionState {
+	routed := func(p TrafficShare) bool { return p.Revision == r.Name && (p.Percent > 0 || p.Tag != "") }
+	switch {
+	case r.State != RevisionServing:
+		return r.State
+	case slices.ContainsFunc(c.Traffic, routed):
+		return RevisionActive
+	}
+	return RevisionStandby
 }

@@ -1,0 +1,154 @@
+// Package probes decides whether an instance is ready and whether it must be restarted, from its
+// listening socket and its startup, readiness and liveness probes. Start with [Run].
+package probes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
+)
+
+// diagnosisInterval is the time between searches for why a new instance is not listening.
+const diagnosisInterval = time.Second
+
+// Instance is the part of [driver.Instance] that probes use.
+type Instance interface {
+	CheckListening(diagnose bool) driver.SocketState
+	Exec(ctx context.Context, command []string) (driver.ExecResult, error)
+}
+
+// Config describes the checks of one instance.
+type Config struct {
+	Instance Instance
+	Addr     netip.AddrPort
+	Template service.Template
+	// HostNames returns the host names that probes may send.
+	HostNames func() []string
+	// WasReady is true if the instance became ready before the host restarted.
+	WasReady bool
+	// SocketInterval is the time between checks that the instance still listens.
+	SocketInterval time.Duration
+	// NotListeningTimeout is how long a once-ready instance's port may be closed before a restart.
+	NotListeningTimeout time.Duration
+	// Recheck requests an immediate check of the socket.
+	Recheck <-chan struct{}
+	// Report receives the status after each check. requested is true if Recheck caused the check.
+	Report  func(s Status, requested bool)
+	Dial    netprobe.Dial
+	Metrics *Metrics
+}
+
+// monitor runs the checks that its state calls for.
+type monitor struct {
+	Config
+	state         *state
+	target        netprobe.Target
+	nextDiagnosis time.Time
+	running       sync.WaitGroup
+	results       chan result // has room for a result of each probe
+}
+
+type result struct {
+	tracker *tracker
+	start   time.Time
+	err     error
+}
+
+// Run checks an instance until ctx is done. A slow probe does not delay the others.
+func Run(ctx context.Context, cfg Config) {
+	m := &monitor{
+		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host"},
+		nextDiagnosis: time.Now().Add(diagnosisInterval / 2), results: make(chan result, 3),
+	}
+	m.state = newState(&m.Config, time.Now())
+	defer m.running.Wait()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		requested := false
+		select {
+		case <-ctx.Done():
+		case <-timer.C:
+		case <-cfg.Recheck:
+			requested = true
+		case r := <-m.results:
+			m.state.recordProbe(r.tracker, r.err, r.start, time.Now())
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		now := time.Now()
+		if requested || !now.Before(m.state.socketDue) {
+			m.checkSocket(now)
+		}
+		cfg.Report(m.state.status(now), requested)
+		m.startDueProbes(ctx, now)
+		timer.Reset(time.Until(m.state.nextDue()))
+	}
+}
+
+func (m *monitor) checkSocket(now time.Time) {
+	previous := m.state.socket
+	diagnose := previous.Listening || !now.Before(m.nextDiagnosis)
+	socket := m.Instance.CheckListening(diagnose)
+	if diagnose {
+		m.nextDiagnosis = now.Add(diagnosisInterval)
+	} else if !socket.Listening {
+		socket.Detail = cmp.Or(socket.Detail, previous.Detail)
+	}
+	m.state.recordSocket(socket, now)
+}
+
+func (m *monitor) startDueProbes(ctx context.Context, now time.Time) {
+	for t := range m.state.waiting {
+		if now.Before(t.due) {
+			continue
+		}
+		t.running = true
+		socket := m.state.socket
+		m.running.Go(func() {
+			if err := m.probe(ctx, t.Probe, socket); ctx.Err() == nil {
+				m.Metrics.countProbe(t.name, err)
+				m.results <- result{t, now, err}
+			}
+		})
+	}
+}
+
+// probe runs p once and returns nil if it passes.
+func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.SocketState) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
+	defer cancel()
+	switch {
+	case p.Type == fleet.ProbeExec:
+		err = m.exec(ctx, p.Command)
+	case !socket.Listening && !socket.Unknown:
+		// A container's port forwarder, or an unrelated program, might accept the connection.
+		err = errors.New(cmp.Or(socket.Detail, "the instance is not listening"))
+	default:
+		err = m.target.Check(ctx, m.Dial, m.Template.NetworkCheck(p, m.HostNames()))
+	}
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("timed out after %s", p.Timeout)
+	}
+	return err
+}
+
+// exec runs a probe's command. Its output is left out of the error, because the command can read
+// the instance's secrets and the error appears in events.
+func (m *monitor) exec(ctx context.Context, command []string) error {
+	r, err := m.Instance.Exec(ctx, command)
+	if err == nil && r.Code != 0 {
+		return fmt.Errorf("%s exited with status %d", command[0], r.Code)
+	}
+	return err
+}
