@@ -89,7 +89,7 @@ func TestDeploy_ReportsWrongListenAddress(t *testing.T) {
 				c.listen = porttest.Free(t)
 				c.want = c.listen
 			}
-			r := w.run("deploy", "hello", "--ready-timeout", "2s", "--", testapp, "-listen", c.listen)
+			r := w.run("deploy", "hello", "--ready-timeout", "4s", "--", testapp, "-listen", c.listen)
 			if r.code != 1 || !strings.Contains(r.all(), c.want) {
 				t.Errorf("exit %d, want 1 and %q:\n%s", r.code, c.want, r.all())
 			}

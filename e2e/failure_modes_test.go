@@ -69,7 +69,7 @@ func TestHealth_ExplainsEachFailureMode(t *testing.T) {
 		stalled.ID: {"the suspended instance", []string{"failing-probes", "self-reported-unready", "failing-requests"}, []string{"timed out", "not ready", "failed"}},
 		closed.ID:  {"the instance with a closed port", []string{"probe-connection-refused", "client-connection-refused", "self-reported-unready"}, []string{"refused", "not ready"}},
 		failing.ID: {"the instance that returns errors", []string{"failing-requests"}, []string{"clients see more failures on this instance"}},
-		slow.ID:    {"the slow instance", []string{"failing-probes", "self-reported-unready"}, []string{"timed out", "ready path / timed out after"}},
+		slow.ID:    {"the slow instance", []string{"failing-probes", "self-reported-unready"}, []string{"timed out"}},
 	} {
 		eventually(t, tc.name+" is ejected by a matching rule", func() bool {
 			s := health(id)

@@ -118,7 +118,7 @@ func (p *cluster) deployWithout(gateway, service string, releases ...string) {
 // and waiting for its collection. It calls meanwhile repeatedly.
 func (p *cluster) waitGracePeriod(meanwhile func()) {
 	p.t.Helper()
-	if r := p.run("deploy", "scratch", "--ready-timeout", "1s", "--force", "--", "false"); r.code != 1 {
+	if r := p.run("deploy", "scratch", "--force", "--", "false"); r.code != 1 {
 		p.t.Fatalf("deploy of a crashing release: exit %d, want 1:\n%s", r.code, r.all())
 	}
 	p.must("abort", "scratch")

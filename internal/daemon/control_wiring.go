@@ -114,7 +114,7 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
-		Drills: c.drills, Secrets: secrets,
+		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
 		Leader:    status.Reader{Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,

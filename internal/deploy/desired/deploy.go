@@ -69,6 +69,9 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := setTraffic(&c.newState, d, revisions); err != nil {
 		return Result{}, err
 	}
+	if err := c.newState.Template.CheckReadyTimeout(w.MinReady); err != nil {
+		return Result{}, err
+	}
 	if err := c.newState.CheckExclusive(catalog, revisions); err != nil {
 		return Result{}, err
 	}

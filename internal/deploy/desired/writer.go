@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 
@@ -28,7 +29,9 @@ type Writer struct {
 	Store     store.Store
 	State     *state.Reader
 	Artifacts *artifact.Store
-	Secrets   *secret.Store
+	// MinReady is how long the controller requires an instance to stay live.
+	MinReady time.Duration
+	Secrets  *secret.Store
 }
 
 // Request identifies the service to change and the author of the change.

@@ -271,3 +271,15 @@ func TestExplain_UnavailableCredits(t *testing.T) {
 	wantLines(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
 	wantLines(t, r, "actions", "RetireGateway gateway=gw-2")
 }
+
+func TestExplain_RestartAdvice(t *testing.T) {
+	f := inSyncFacts()
+	process := &f.Cluster.Instances["shop-00001.0"][0]
+	f.Verdicts = map[string]service.InstanceHealth{process.ID: service.InstanceUnhealthy}
+	wantLines(t, Explain(f), "processes", "Process state=unhealthy")
+	wantLines(t, Explain(f), "actions", "NoLivenessProbe revision=shop-00001 count=1")
+
+	process.EarlyExits, process.LiveFor = 3, time.Second
+	wantLines(t, Explain(f), "processes", "Process state=crash-loop")
+	wantLines(t, Explain(f), "actions", "CrashLoop revision=shop-00001 count=1")
+}

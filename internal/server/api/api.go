@@ -91,6 +91,8 @@ type Config struct {
 	IsOwnAddress func(netip.AddrPort) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
+	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
+	MinReady time.Duration
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
 	MaxArtifactSize int64
 	// MaxArtifactsTotal is the total size in bytes above which unreferenced artifacts are deleted
@@ -189,7 +191,7 @@ func New(c Config) *API {
 			return ok
 		},
 	}
-	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, Secrets: c.Secrets}
+	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 

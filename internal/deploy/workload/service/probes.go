@@ -31,6 +31,15 @@ func (p Probes) timeToReady() time.Duration {
 	return max(p.Startup.StartupBudget(), r.InitialDelay) + time.Duration(r.SuccessThreshold-1)*r.Period
 }
 
+// CheckReadyTimeout returns an error if no instance could stay live for minReady in time.
+func (t Template) CheckReadyTimeout(minReady time.Duration) error {
+	if timeout := t.EffectiveReadyTimeout(); timeout <= minReady {
+		return naming.Invalidf("raise --ready-timeout", "ready timeout %s is too short: "+
+			"instances must stay live for %s (the control plane's --min-ready)", timeout, minReady)
+	}
+	return nil
+}
+
 func (p Probes) validate() error {
 	for _, x := range []struct {
 		name         string

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -183,5 +184,38 @@ func TestProber_HungTargetDoesNotDelayOthers(t *testing.T) {
 		if next(t, seen).ID == "well" {
 			n++
 		}
+	}
+}
+
+func TestProber_FailureThreshold(t *testing.T) {
+	hang := func(context.Context, string, string) (net.Conn, error) {
+		c, _ := net.Pipe()
+		return c, nil
+	}
+	dropPackets := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	for name, tc := range map[string]struct {
+		dial   netprobe.Dial
+		period time.Duration
+		want   time.Duration // until the first reported failure
+	}{
+		"hung program":              {hang, 0, 6 * time.Second},
+		"hung program, long period": {hang, 10 * time.Second, 20 * time.Second},
+		"unreachable machine":       {dropPackets, 10 * time.Second, time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			p := New(Config{Dial: tc.dial, Report: func(Sample) { cancel() }})
+			probe := fleet.Probe{Type: fleet.ProbeHTTP, Period: tc.period}.WithReadinessDefaults()
+			p.Assign([]Target{{ID: "i", Address: "i:80", Interval: 5 * time.Second, Check: fleet.NetworkCheck{Probe: probe}}})
+			p.ProbeNow("i")
+			start := time.Now()
+			p.Run(ctx)
+			if got := time.Since(start); got < tc.want || got > tc.want*5/4 {
+				t.Errorf("%s: reported after %s, want %s", name, got, tc.want)
+			}
+		})
 	}
 }

@@ -1,0 +1,55 @@
+package netprobe
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+func TestCheck_HTTP(t *testing.T) {
+	requests := make(chan string, 10)
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests <- strings.TrimSpace(r.Proto + " " + r.Host + " " + r.Header.Get("Token"))
+		switch {
+		case r.Host != "shop":
+			w.WriteHeader(http.StatusBadRequest)
+		case r.URL.Path == "/down":
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.Protocols.SetHTTP1(true)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	defer server.Close()
+
+	target := &Target{Address: server.Listener.Addr().String()}
+	withHeaders := fleet.Probe{Headers: map[string]string{"host": "other", "token": "x"}}
+	for _, step := range []struct {
+		name  string
+		check fleet.NetworkCheck
+		pass  bool
+		want  []string
+	}{
+		{"no name is accepted", fleet.NetworkCheck{HostNames: []string{"a"}}, false, []string{"HTTP/1.1 a", "HTTP/1.1 " + target.Address}},
+		{"second name is accepted", fleet.NetworkCheck{HostNames: []string{"a", "shop"}}, true, []string{"HTTP/1.1 a", "HTTP/1.1 shop"}},
+		{"names change", fleet.NetworkCheck{HostNames: []string{"b"}}, true, []string{"HTTP/1.1 shop"}},
+		{"server error", fleet.NetworkCheck{Probe: fleet.HTTPProbe("/down")}, false, []string{"HTTP/1.1 shop"}},
+		{"headers", fleet.NetworkCheck{Probe: withHeaders}, false, []string{"HTTP/1.1 other x"}},
+		{"h2c", fleet.NetworkCheck{HTTP2: true}, true, []string{"HTTP/2.0 shop"}},
+	} {
+		step.check.Type = fleet.ProbeHTTP
+		err := target.Check(t.Context(), DefaultDial, step.check)
+		var got []string
+		for len(requests) > 0 {
+			got = append(got, <-requests)
+		}
+		if (err == nil) != step.pass || !slices.Equal(got, step.want) {
+			t.Errorf("%s: error %v after requests %q, want pass=%t after %q", step.name, err, got, step.pass, step.want)
+		}
+	}
+}
