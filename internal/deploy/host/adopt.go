@@ -1,68 +1,33 @@
 package host
 
 import (
-	"cmp"
-	"errors"
-	"log/slog"
-	"maps"
-	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // adoptInstances takes over the instances that a previous host process left running. It records those
 // that have exited, and stops those no longer assigned. It first rebuilds the records of the slots in
 // corruptSlots.
 func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
-	records, _, err := statedir.ReadAll[instanceRecord](sv.dir, dirInstances)
+	found, err := sv.launcher.findInstances(sv.bootID)
 	if err != nil {
 		return err
 	}
-	mainProcs, err := findMainProcesses(sv.launcher.hostID)
-	if err != nil {
-		return err
-	}
-	sv.mu.Lock()
-	rc := recovery{
-		log: sv.log, dir: sv.dir, bootID: sv.bootID, userDir: sv.cfg.UserDir, records: records, mainProcs: mainProcs,
-		slots: sv.slots, corruptSlots: corruptSlots, adoptLocked: sv.adoptLocked,
-	}
-	rc.rebuildSlotsLocked()
-	var lost []*instance
-	for id, r := range records {
-		if _, runs := mainProcs[id]; r.Pid == 0 && runs {
-			continue // the host crashed before recording the PID; adopted below
-		}
-		if inst, running := sv.adoptLocked(r); !running {
-			lost = append(lost, inst)
-		}
-	}
-	rebuilt, gone := rc.adoptUnrecordedLocked()
-	lost = append(lost, gone...)
-	for _, s := range sv.slots {
-		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.rec.Start, b.rec.Start) })
-	}
+	sv.addMissingSlots(inferSlots(found, corruptSlots))
 	known := map[string]bool{} // instance IDs
+	for _, f := range found {
+		known[f.rec.ID] = true
+		if f.running() {
+			sv.adoptRunning(f)
+		} else if err := sv.adoptExited(f); err != nil {
+			return err
+		}
+	}
 	exited, _ := sv.credits.PendingExits()
 	for _, id := range exited {
 		known[id] = true
-	}
-	for id := range sv.instances {
-		known[id] = true
-	}
-	for id := range records {
-		known[id] = true
-	}
-	adopted := maps.Clone(sv.instances)
-	sv.mu.Unlock()
-	rc.saveRebuilt(rebuilt)
-	if err := killOrphans(sv.launcher.hostID, adopted, sv.log); err != nil {
-		return err
-	}
-	for _, inst := range lost {
-		sv.removeInstanceFiles(inst)
 	}
 	if err := sv.launcher.removeOrphanedFiles(known); err != nil {
 		return err
@@ -70,39 +35,86 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 	return sv.ports.ReleaseUnknown(known)
 }
 
-// adoptLocked resumes supervising the process that r describes. If that process is gone, it records
-// the exit instead.
-func (sv *supervisor) adoptLocked(r instanceRecord) (inst *instance, running bool) {
-	inst = sv.launcher.newInstance(r)
-	inst.adopted = true
-	inst.wasLive, inst.lastListening = r.Announced, time.Now()
-	if s := sv.slots[inst.slotID()]; r.Boot == sv.bootID && r.Pid != 0 && s != nil {
-		if proc, err := process.Adopt(r.ID, r.Pid, r.Start); err == nil {
-			inst.proc = proc
-			sv.renewTokenLocked(inst, s.rec.Assignment)
-			sv.instances[r.ID] = inst
-			s.instances = append(s.instances, inst)
-			sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", inst.slotID(), "pid", r.Pid)
-			sv.startMonitoring(inst)
-			return inst, true
+// addMissingSlots restores the slots whose files are corrupt or missing.
+func (sv *supervisor) addMissingSlots(records map[string]slotRecord) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	for name, r := range records {
+		if sv.slots[name] != nil {
+			continue
 		}
-		if s.rec.Stop == nil && r.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration && sameRevisionUID(r.Assignment, s.rec.Assignment) {
-			s.rec.Restarts = max(s.rec.Restarts, r.Restarts+1)
+		sv.log.Warn("rebuilt a slot's record from its instances", "slot", name, "revision", r.Assignment.Revision)
+		if err := sv.dir.Write(slotFile(name), r); err != nil {
+			sv.log.Error("cannot save a rebuilt slot record", "slot", name, "error", err)
 		}
+		sv.slots[name] = newSlot(r)
 	}
-	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", inst.slotID())
-	sv.credits.RecordExit(r.ID, r.Port, r.Announced)
-	return inst, false
 }
 
-// killOrphans kills processes that have hostID in their environment but no adopted instance.
-func killOrphans(hostID string, adopted map[string]*instance, log *slog.Logger) error {
-	all, err := process.Discover()
-	for _, p := range all {
-		if id := p.Env[process.EnvInstance]; p.Env[process.EnvHost] == hostID && adopted[id] == nil {
-			log.Warn("killing a process that outlived its instance", "pid", p.PID, "program", p.Name, "instance", id)
-			err = errors.Join(err, p.Kill(time.Now()))
+// adoptRunning resumes supervising an instance. If it has no slot, it is drained and stopped.
+func (sv *supervisor) adoptRunning(f foundInstance) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	r := &f.rec
+	r.Pid = f.proc.PID()
+	s := sv.slots[r.Assignment.Slot]
+	if s == nil {
+		sv.log.Warn("stopping an instance that has no slot", "instance", r.ID, "slot", r.Assignment.Slot)
+		r.Assignment.Slot = "stray-" + r.ID
+		stop := &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}
+		s = newSlot(slotRecord{Assignment: r.Assignment, Stop: stop})
+		sv.slots[s.id()] = s
+	} else if f.restored {
+		if err := sv.dir.Write(instanceFile(r.ID), r); err != nil { // the next start can restore it again
+			sv.log.Error("cannot save a restored instance record", "instance", r.ID, "error", err)
 		}
 	}
-	return err
+	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.id(), "pid", r.Pid)
+	sv.startMonitoring(sv.addAdoptedLocked(s, f))
+}
+
+// adoptExited handles an instance that ended while the host was down. If it should still be running,
+// it is reported and restarted like any other crash. Otherwise it is only cleaned up.
+func (sv *supervisor) adoptExited(f foundInstance) (err error) {
+	var exit driver.Exit
+	if f.proc != nil {
+		if exit, err = f.proc.Wait(sv.ctx); err != nil {
+			return err
+		}
+	}
+	r := f.rec
+	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", r.Assignment.Slot)
+	ranSinceBoot := f.proc != nil && (!exit.Unknown || r.Announced)
+	sv.mu.Lock()
+	s := sv.slots[r.Assignment.Slot]
+	if !ranSinceBoot || s == nil {
+		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
+		sv.mu.Unlock()
+		sv.removeInstanceFiles(sv.launcher.newInstance(r))
+		return nil
+	}
+	inst := sv.addAdoptedLocked(s, f)
+	inst.stopping = !s.wantsLocked(r.Assignment)
+	sv.mu.Unlock()
+	sv.handleExit(inst, exit)
+	return nil
+}
+
+func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
+	inst := sv.launcher.newInstance(f.rec)
+	inst.proc, inst.adopted = f.proc, true
+	inst.wasLive, inst.lastListening = f.rec.Announced, time.Now()
+	sv.renewTokenLocked(inst, s.rec.Assignment)
+	sv.instances[f.rec.ID] = inst
+	s.instances = append(s.instances, inst)
+	if s.wantsLocked(f.rec.Assignment) {
+		s.rec.Restarts = max(s.rec.Restarts, f.rec.Restarts)
+	}
+	return inst
+}
+
+// wantsLocked reports whether an instance that was started for a should still run in the slot.
+func (s *slot) wantsLocked(a service.Assignment) bool {
+	current := s.rec.Assignment
+	return s.rec.Stop == nil && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
 }

@@ -14,7 +14,6 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -80,17 +79,4 @@ func (a *artifactCache) deleteUnused(inUse map[string]bool, cutoff time.Time) er
 		errs = append(errs, fsutil.IgnoreNotExist(os.Remove(filepath.Join(a.dir, e.Name()))))
 	}
 	return errors.Join(errs...)
-}
-
-// copyForUser copies an executable into instanceDir, where another user can run it. It returns the
-// path of the copy.
-func copyForUser(path, instanceDir string) (string, error) {
-	to := filepath.Join(instanceDir, "program")
-	if err := statedir.CopyFile(path, to, 0); err != nil {
-		return "", fmt.Errorf("cannot copy an artifact: %w", err)
-	}
-	if err := os.Chmod(to, 0o755); err != nil {
-		return "", fmt.Errorf("cannot copy an artifact: %w", err)
-	}
-	return to, nil
 }

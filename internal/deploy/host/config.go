@@ -56,7 +56,7 @@ type Config struct {
 	// Path is the PATH for finding commands and for instances. The default is the host's PATH.
 	Path string
 	// MaxLogSize is the size in bytes at which an instance's log is rotated. The default is 8 MiB. One
-	// rotated file of at most that size is retained.
+	// rotated file of about that size is retained.
 	MaxLogSize int64
 	// KeepInstances leaves instances running when Run returns, so that they can be adopted later.
 	KeepInstances bool
@@ -77,7 +77,6 @@ type Timing struct {
 	MaxBackoff          time.Duration // maximum restart delay (30s)
 	BackoffReset        time.Duration // uptime while ready that resets the restart delay (10s)
 	WithdrawTimeout     time.Duration // wait for gateways to stop routing to an instance (15s)
-	KillTimeout         time.Duration // from SIGTERM to SIGKILL (10s)
 	PortReuseDelay      time.Duration // before a released port goes to another slot (10m)
 	CheckInterval       time.Duration // between readiness checks of a live instance (1s)
 	Redial              time.Duration // maximum delay before reconnecting (1s)
@@ -123,7 +122,6 @@ func (t Timing) withDefaults() Timing {
 	t.MaxBackoff = cmp.Or(t.MaxBackoff, 30*time.Second)
 	t.BackoffReset = cmp.Or(t.BackoffReset, 10*time.Second)
 	t.WithdrawTimeout = cmp.Or(t.WithdrawTimeout, 15*time.Second)
-	t.KillTimeout = cmp.Or(t.KillTimeout, 10*time.Second)
 	t.PortReuseDelay = cmp.Or(t.PortReuseDelay, 10*time.Minute)
 	t.CheckInterval = cmp.Or(t.CheckInterval, time.Second)
 	t.Redial = cmp.Or(t.Redial, time.Second)

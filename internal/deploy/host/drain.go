@@ -21,7 +21,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 }
 
 // drainAndStop stops an instance after withdrawLocked. It waits for gateways to acknowledge, and up
-// to timeout for requests to finish. It then sends SIGTERM and, if necessary, SIGKILL.
+// to timeout for requests to finish. It then starts the instance's grace period.
 func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason string) {
 	started := time.Now()
 	sv.log.Info("draining instance", "instance", inst.rec.ID, "slot", inst.slotID(), "drain", timeout, "reason", reason)
@@ -34,20 +34,8 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}
-	sv.recordChildProcesses()
-	if err := inst.proc.Terminate(); err != nil && !isClosed(inst.done) {
+	if err := inst.proc.Terminate(); err != nil {
 		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)
-	}
-	select {
-	case <-inst.done:
-	case <-sv.ctx.Done():
-	case <-time.After(sv.cfg.Timing.KillTimeout):
-	}
-	if isClosed(inst.done) || sv.ctx.Err() != nil {
-		return
-	}
-	if err := inst.proc.Kill(); err != nil && !isClosed(inst.done) {
-		sv.log.Error("cannot kill an instance", "instance", inst.rec.ID, "error", err)
 	}
 }
 

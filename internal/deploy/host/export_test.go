@@ -88,9 +88,9 @@ func InstanceRecords(dir string) []instanceRecord {
 // InstancePIDs returns the running processes that have the instance ID in their environment.
 func InstancePIDs(instance string) []int {
 	var out []int
-	all, _ := process.Discover()
+	all, _ := process.List()
 	for _, p := range all {
-		if p.Env[process.EnvInstance] == instance {
+		if p.HasInstanceID(instance) {
 			out = append(out, p.PID)
 		}
 	}
@@ -122,23 +122,10 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 
 func (h *Host) UnschedulableReason() string { return h.control.capacity().GetUnschedulableReason() }
 
-func (h *Host) Marker() string { return h.launcher.hostID }
-
 func (h *Host) Running() bool {
 	h.supervisor.mu.Lock()
 	defer h.supervisor.mu.Unlock()
 	return h.supervisor.running
-}
-
-// ProcessMarker returns the host marker in a process's environment.
-func ProcessMarker(pid int) string {
-	all, _ := process.Discover()
-	for _, p := range all {
-		if p.PID == pid {
-			return p.Env[process.EnvHost]
-		}
-	}
-	return ""
 }
 
 // SimulateFullDisk makes record writes fail unless the ballast has been released, until the returned
@@ -170,24 +157,10 @@ func (h *Host) Ballast() int64 {
 	return st.Sys().(*syscall.Stat_t).Blocks * 512
 }
 
-// TracksDescendant reports whether pid is a known descendant of the instance.
-func (h *Host) TracksDescendant(instance string, pid int) bool {
-	h.supervisor.mu.Lock()
-	defer h.supervisor.mu.Unlock()
-	inst := h.supervisor.instances[instance]
-	return inst != nil && inst.proc.Descendants()[pid] != 0
-}
-
 // Exited reports whether the process is a zombie or no longer exists.
 func Exited(pid int) bool {
 	p, err := process.Stat(pid)
 	return err != nil || p.Exited()
-}
-
-// StartTime returns the process's start time in clock ticks, or 0 if it does not exist.
-func StartTime(pid int) uint64 {
-	p, _ := process.Stat(pid)
-	return p.Start
 }
 
 func (h *Host) Logs(o *pb.LogRequest) ([]*pb.LogLine, error) {
@@ -215,3 +188,9 @@ func (s *logSink) Send(m *pb.SendLogRequest) error {
 }
 
 func (s *logSink) CloseAndRecv() (*pb.SendLogResponse, error) { return nil, nil }
+
+// ShimOf returns the ID of the shim that supervises a main process.
+func ShimOf(pid int) int {
+	p, _ := process.Stat(pid)
+	return p.Parent
+}

@@ -2,6 +2,7 @@ package host_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -51,7 +52,7 @@ func config(dir string) host.Config {
 	return host.Config{
 		Name: "alpha", Dir: dir, PortDir: filepath.Join(filepath.Dir(dir), "ports"),
 		DialControl: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
-		Timing:      host.Timing{Redial: 50 * time.Millisecond, KillTimeout: 500 * time.Millisecond},
+		Timing:      host.Timing{Redial: 50 * time.Millisecond},
 	}
 }
 
@@ -107,6 +108,7 @@ func (w testLog) Write(b []byte) (int, error) {
 }
 
 func assignment(t service.Template) service.Assignment {
+	t.GracePeriod = cmp.Or(t.GracePeriod, 500*time.Millisecond)
 	return service.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: t}
 }
 

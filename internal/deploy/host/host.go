@@ -23,7 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// diskCheckInterval is how often logs are rotated and reserved disk space is replenished.
+// diskCheckInterval is how often reserved disk space is replenished.
 const diskCheckInterval = 250 * time.Millisecond
 
 // Host connects the components of the host role, and starts and stops them in order.
@@ -104,6 +104,7 @@ func (h *Host) assemble(cfg Config) error {
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
+	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Log: h.log}
 	l.selfReports, err = selfreport.Open(h.dir, sv, cfg.Metrics) // last, because it opens a listener
 	return err
@@ -155,7 +156,7 @@ func (h *Host) awaitExitsReported() {
 	}
 }
 
-// startMaintenance starts periodic tasks such as log rotation and certificate renewal.
+// startMaintenance starts periodic tasks such as certificate renewal.
 func (h *Host) startMaintenance() {
 	every := func(interval time.Duration, task func()) {
 		h.workers.Go(func() {
@@ -165,15 +166,7 @@ func (h *Host) startMaintenance() {
 		})
 	}
 	timing := h.cfg.Timing
-	every(timing.CheckInterval, h.supervisor.recordChildProcesses)
-	every(diskCheckInterval, func() {
-		for _, inst := range h.supervisor.runningInstances() {
-			if err := inst.output.Rotate(); err != nil {
-				h.log.Error("cannot rotate an instance's log", "instance", inst.rec.ID, "error", err)
-			}
-		}
-		h.dir.Ballast.Refill()
-	})
+	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, digests := h.supervisor.resourcesInUse()
 		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {

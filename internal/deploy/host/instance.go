@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -23,10 +23,10 @@ type instance struct {
 	rec     instanceRecord
 	addr    netip.AddrPort
 	output  *logs.File
-	adopted bool          // started by an earlier host process
-	proc    *process.Tree // nil if it never started
-	recheck chan struct{} // requests an immediate readiness check
-	done    chan struct{} // closed when the process and its descendants have exited
+	adopted bool            // started by an earlier host process
+	proc    driver.Instance // nil if it never started
+	recheck chan struct{}   // requests an immediate readiness check
+	done    chan struct{}   // closed when the process and its descendants have exited
 
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 
@@ -64,36 +64,24 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 	sv.workers.Go(func() { sv.runReadinessChecks(inst) })
 }
 
-// awaitExit waits for the main process to exit, kills its descendants and records the exit. If the
-// host stops first, the process is left running.
+// awaitExit waits for the instance to exit and records that. If the host stops first, the instance is
+// left running.
 func (sv *supervisor) awaitExit(inst *instance) {
-	if !inst.proc.Wait(sv.ctx) {
-		return
+	if exit, err := inst.proc.Wait(sv.ctx); err == nil {
+		sv.handleExit(inst, exit)
 	}
-	sv.mu.Lock()
-	expected := inst.stopping
-	sv.mu.Unlock()
-	var daemonized string
-	if !expected {
-		daemonized = inst.proc.DescribeDaemon()
-	}
-	status, err := inst.proc.Reap(sv.cfg.Timing.KillTimeout)
-	if err != nil {
-		sv.log.Error("cannot kill the remaining processes of an exited instance", "instance", inst.rec.ID, "error", err)
-	}
-	sv.handleExit(inst, status, daemonized)
 }
 
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.
-// daemonMessage describes a process that the instance left in the background, or is empty.
-func (sv *supervisor) handleExit(inst *instance, status, daemonMessage string) {
+func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
+	status := exit.String()
 	lines := inst.output.LastLines(20)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	inst.state, inst.exitStatus, inst.lastLines = fleet.InstanceExited, status, lines
 	switch {
-	case daemonMessage != "":
-		inst.detail = daemonMessage
+	case exit.Detail != "":
+		inst.detail = exit.Detail
 	case !inst.listenerLost: // otherwise, keep the reason why the host stopped it
 		inst.detail = status
 	}
@@ -129,7 +117,7 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 	if err := inst.output.Remove(); err != nil {
 		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
 	}
-	if err := removeTree(inst.rec.Dir); err != nil {
+	if err := sv.launcher.cleanup(inst.rec); err != nil {
 		sv.log.Error("cannot remove an instance's directory", "instance", inst.rec.ID, "error", err)
 	}
 	if err := sv.dir.Remove(instanceFile(inst.rec.ID)); err != nil {

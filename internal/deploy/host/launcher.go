@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,7 +12,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
@@ -25,18 +25,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Environment variables set for instances. Recovery also reads them to rebuild lost records.
+// Environment variables set for instances.
 const (
-	envService           = "FAIRLEAD_SERVICE"
-	envRevision          = "FAIRLEAD_REVISION"
-	envRevisionUID       = "FAIRLEAD_REVISION_UID"
-	envSlot              = "FAIRLEAD_SLOT"
-	envRestartGeneration = "FAIRLEAD_RESTART_GENERATION"
-	envToken             = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
-	envPort              = "PORT"
-	envIdentity          = "FAIRLEAD_IDENTITY" // directory with the service's certificate
-	envServers           = "FAIRLEAD_SERVERS"  // addresses for endpoint discovery
-	envZone              = "FAIRLEAD_ZONE"
+	envService  = "FAIRLEAD_SERVICE"
+	envRevision = "FAIRLEAD_REVISION"
+	envPort     = "PORT"
+	envIdentity = "FAIRLEAD_IDENTITY" // directory with the service's certificate
+	envServers  = "FAIRLEAD_SERVERS"  // addresses for endpoint discovery
+	envZone     = "FAIRLEAD_ZONE"
 )
 
 // launcher prepares an instance's files and environment, starts its process, and removes the files
@@ -44,56 +40,52 @@ const (
 type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
-	hostID      string // set in each instance's environment
+	hostID      string // the state directory's random ID
+	processes   driver.Driver
 	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
 	relays      *relayList
 }
 
-// prepare checks that the template's command can run here, and downloads its executable, if any.
+// driverFor returns the driver that runs a template's instances.
+func (l *launcher) driverFor(service.Template) driver.Driver { return l.processes }
+
+// prepare checks that the template can run here, and downloads what it needs.
 func (l *launcher) prepare(ctx context.Context, t service.Template) error {
-	if err := l.checkTemplate(t); err != nil || t.Artifact == "" {
+	if err := l.checkTemplate(t); err != nil {
 		return err
 	}
-	_, err := l.artifacts.get(ctx, t.Artifact)
+	err := l.driverFor(t).Prepare(ctx, t)
 	if statedir.IsDiskFull(err) {
-		return errcode.New(errcode.Exhausted, "free up disk space for "+l.dir.Root, "cannot install %s: the disk is full: %w", t.Artifact, err)
+		return errcode.New(errcode.Exhausted, "free up disk space for "+l.dir.Root, "cannot install the revision: the disk is full: %w", err)
 	}
 	return err
 }
 
-// checkTemplate returns an error if this host cannot run the template. It downloads nothing.
+// checkTemplate checks the settings that the launcher applies, rather than the driver.
 func (l *launcher) checkTemplate(t service.Template) error {
-	if len(t.Command) == 0 {
-		return errcode.New(errcode.Invalid, "", "cannot run an empty command")
-	}
 	for k := range t.Env {
 		if k == "" || strings.ContainsAny(k, "=\x00") || strings.Contains(t.Env[k], "\x00") {
 			return errcode.New(errcode.Invalid, "", "cannot set environment variable %q", k)
 		}
 	}
-	if t.Dir != "" {
-		if st, err := os.Stat(t.Dir); err != nil || !st.IsDir() || !filepath.IsAbs(t.Dir) {
-			return errcode.New(errcode.Invalid, "", "working directory %s does not exist", t.Dir)
-		}
-	}
-	if _, err := process.LookupUser(t.User); err != nil {
-		return err
-	}
-	if t.Artifact != "" {
-		return checkDigest(t.Artifact)
-	}
-	// Without a configured working directory, the instance runs in an empty one.
-	dir := cmp.Or(t.Dir, l.dir.Path(dirWork))
-	_, err := process.FindCommand(t.Command[0], dir, cmp.Or(t.Env["PATH"], l.cfg.Path))
+	_, err := process.LookupUser(t.User)
 	return err
+}
+
+// ref identifies an instance to its driver.
+func (l *launcher) ref(r instanceRecord) driver.Ref {
+	return driver.Ref{
+		ID: r.ID, Template: r.Assignment.Template, Addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
+		Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
+	}
 }
 
 func (l *launcher) newInstance(r instanceRecord) *instance {
 	return &instance{
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
-		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log"), MaxSize: l.cfg.MaxLogSize},
+		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log")},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
 		state: fleet.InstanceStarting,
 	}
@@ -101,7 +93,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 
 // instanceDir returns the path of an instance's directory: under the state directory, or under
 // UserDir if the instance runs as another user.
-func (l *launcher) instanceDir(id string, user *process.User) (string, error) {
+func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 	if user == nil {
 		return l.dir.Path(dirWork, id), nil
 	}
@@ -111,74 +103,54 @@ func (l *launcher) instanceDir(id string, user *process.User) (string, error) {
 	return l.cfg.UserDir + "/" + id, nil
 }
 
-func (l *launcher) start(ctx context.Context, inst *instance, user *process.User) error {
-	t := inst.rec.Assignment.Template
-	f, err := process.MakeDirs(inst.rec.Dir, user)
-	if err != nil {
+// start creates a recorded instance's files and starts it. The caller must call cleanup eventually,
+// even on error.
+func (l *launcher) start(ctx context.Context, inst *instance, user *driver.User) (err error) {
+	spec := driver.Spec{
+		Ref: l.ref(inst.rec), Env: l.environment(inst.rec), User: user,
+		LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
+	}
+	if spec.Record, err = json.Marshal(inst.rec); err != nil {
 		return err
+	}
+	if err := cmp.Or(os.Mkdir(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
+		return fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
 	if l.certs.Enabled() {
-		l.certs.Install(ctx, inst.rec.certRecipient())
+		recipient := inst.rec.certRecipient()
+		l.certs.Install(ctx, recipient)
+		spec.Mounts = append(spec.Mounts, driver.Mount{Source: recipient.CertDir(), Target: recipient.CertDir()})
 	}
-	spec := process.Spec{User: user, Dir: cmp.Or(t.Dir, f.Work)}
-	home := f.Work
-	if user != nil {
-		home = user.Home
-	}
-	spec.Env = l.environment(inst.rec, home, f.Temp)
-	for _, arg := range t.Command {
-		spec.Args = append(spec.Args, driver.ExpandVars(arg, spec.Env))
-	}
-	if spec.Path, err = l.executablePath(ctx, inst.rec, spec); err != nil {
+	if inst.proc, err = l.driverFor(spec.Template).Start(ctx, spec); err != nil {
 		return err
 	}
-	if spec.Output, err = inst.output.Open(); err != nil {
-		return err
-	}
-	defer spec.Output.Close() // the host never writes to it
-	if inst.proc, err = process.Start(inst.rec.ID, spec); err != nil {
-		return err
-	}
-	inst.rec.Pid, inst.rec.Start = inst.proc.ID()
-	if err := l.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
-		killErr := inst.proc.Kill() // an unrecorded process must not keep running
-		_, reapErr := inst.proc.Reap(l.cfg.Timing.KillTimeout)
-		return errors.Join(err, killErr, reapErr)
-	}
+	inst.rec.Pid = inst.proc.PID()
 	return nil
 }
 
-// executablePath returns the file to execute: the artifact if there is one, or else the command.
-func (l *launcher) executablePath(ctx context.Context, r instanceRecord, spec process.Spec) (string, error) {
-	t := r.Assignment.Template
-	if t.Artifact == "" {
-		return process.FindCommand(spec.Args[0], spec.Dir, spec.Env["PATH"])
+// cleanup releases the resources and directories of an instance that is not running.
+func (l *launcher) cleanup(r instanceRecord) error {
+	ref := l.ref(r)
+	if err := l.driverFor(ref.Template).Cleanup(ref); err != nil {
+		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	path, err := l.artifacts.get(ctx, t.Artifact)
-	if err != nil || spec.User == nil {
-		return path, err
-	}
-	return copyForUser(path, r.Dir)
+	return errors.Join(removeTree(ref.Dir), removeTree(ref.StateDir))
 }
 
-// environment returns an instance's environment. The template can override defaults such as PATH, but
-// not PORT or the FAIRLEAD variables that the host sets.
-func (l *launcher) environment(r instanceRecord, home, tmp string) map[string]string {
-	env := map[string]string{"PATH": l.cfg.Path, "HOME": home, "TMPDIR": tmp, "LANG": cmp.Or(os.Getenv("LANG"), "C.UTF-8")}
+// environment returns the template's variables and those that the host sets, which take precedence.
+func (l *launcher) environment(r instanceRecord) map[string]string {
+	env := map[string]string{}
 	a := r.Assignment
 	maps.Copy(env, a.Template.Env)
 	maps.Copy(env, map[string]string{
-		envPort:              strconv.Itoa(r.Port),
-		envService:           a.Service,
-		envRevision:          a.Revision,
-		envRevisionUID:       a.RevisionUID,
-		envSlot:              a.Slot,
-		envRestartGeneration: strconv.Itoa(int(a.RestartGeneration)),
-		envToken:             a.Token,
-		process.EnvInstance:  r.ID,
-		process.EnvHost:      l.hostID,
+		envPort:            strconv.Itoa(r.Port),
+		envService:         a.Service,
+		envRevision:        a.Revision,
+		driver.EnvInstance: r.ID,
+		// As in Knative and Cloud Run.
+		"K_SERVICE":       a.Service,
+		"K_CONFIGURATION": a.Service,
+		"K_REVISION":      a.Revision,
 	})
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {

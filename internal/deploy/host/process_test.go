@@ -35,6 +35,7 @@ func TestLaunch_SetsCleanEnvironment(t *testing.T) {
 	got := get(t, inst.GetAddress(), "/")
 	port := inst.GetAddress()[strings.LastIndexByte(inst.GetAddress(), ':')+1:]
 	for _, want := range []string{
+		"K_SERVICE=hello\n", "K_CONFIGURATION=hello\n", "K_REVISION=hello-00001\n",
 		"GREETING=hi\n", "PORT=" + port + "\n", "FAIRLEAD_SERVICE=hello\n", "FAIRLEAD_REVISION=hello-00001\n",
 		"FAIRLEAD_INSTANCE=" + inst.GetId() + "\n", "PATH=", "HOME=" + r.dir, "TMPDIR=" + r.dir, "LANG=", "cwd=" + r.dir,
 	} {
@@ -137,7 +138,7 @@ func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
 	if took := time.Since(started); took < 500*time.Millisecond {
-		t.Errorf("killed after %v, before the kill timeout", took)
+		t.Errorf("killed after %v, before the end of the grace period", took)
 	}
 	if left := append(host.InstancePIDs(inst.GetId()), host.Zombies(os.Getpid())...); len(left) != 0 {
 		t.Errorf("processes %v are left", left)
@@ -219,8 +220,7 @@ func TestLogs_SizeIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		waitFor(t, "another rotation", func() bool { st, err := os.Stat(older); return err == nil && !os.SameFile(old, st) })
-		// Output written during rotation is copied too, so the rotated file can exceed the limit.
-		if st, err := os.Stat(older); err != nil || st.Size() > 64<<20 {
+		if st, err := os.Stat(older); err != nil || st.Size() > 129<<10 {
 			t.Errorf("rotated file size = %d, %v", st.Size(), err)
 		}
 	}
@@ -256,9 +256,10 @@ func TestShutdown_KeepInstancesAllowsAdoption(t *testing.T) {
 	if inst.GetId() != first.GetId() || inst.GetPid() != first.GetPid() || !inst.GetAdopted() {
 		t.Errorf("report = %v, want %v adopted", inst, first)
 	}
+	shim := host.ShimOf(int(first.GetPid()))
 	restarted.shutdown(t)
-	// The instance is a child of the test process, and the first host no longer reaps it.
-	if _, err := syscall.Wait4(int(first.GetPid()), nil, 0, nil); err != nil {
+	// The shim is a child of the test process, and the first host no longer reaps it.
+	if _, err := syscall.Wait4(shim, nil, 0, nil); err != nil {
 		t.Error(err)
 	}
 }
@@ -292,7 +293,7 @@ func TestAdopt_InstanceSurvivesHostCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	restarted.await(t, "exit of the adopted instance", func(inst *pb.InstanceReport) bool {
-		return inst.GetId() == old.ID && inst.GetExitStatus() == "unknown (adopted)"
+		return inst.GetId() == old.ID && inst.GetExitStatus() == "signal: killed"
 	})
 	restarted.await(t, "a new process", func(inst *pb.InstanceReport) bool { return inst.GetId() != old.ID && inst.GetState() == "live" })
 }

@@ -43,7 +43,6 @@ func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
 			inst := r.awaitLive(t)
 			waitFor(t, "the detached process starts", func() bool { _, err := os.Stat(file); return err == nil })
 			hidden := readPID(t, file)
-			waitFor(t, "the host tracks the detached process", func() bool { return r.TracksDescendant(inst.GetId(), hidden) })
 			end(t, r, inst)
 			waitFor(t, "the detached process exits", func() bool { return syscall.Kill(hidden, 0) != nil || host.Exited(hidden) })
 		})

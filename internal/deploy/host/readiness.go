@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -24,7 +25,7 @@ const (
 
 // readinessResult is the result of one readiness check.
 type readinessResult struct {
-	process.SocketState
+	driver.SocketState
 	ready bool
 	lines []string // the end of the instance's output, if it was read
 }
@@ -74,11 +75,11 @@ func isClosed(c <-chan struct{}) bool {
 // checkReadiness tests whether the instance listens on its port and passes its HTTP readiness check.
 // If diagnose or wasLive is set, it also searches for the reason why the instance is not listening.
 func (inst *instance) checkReadiness(ctx context.Context, diagnose, wasLive bool) readinessResult {
-	r := readinessResult{SocketState: inst.proc.CheckListening(inst.addr, diagnose || wasLive)}
-	if !r.Listening() && diagnose {
+	r := readinessResult{SocketState: inst.proc.CheckListening(diagnose || wasLive)}
+	if !r.Listening && diagnose {
 		r.lines = inst.output.LastLines(reportedLogLines)
 	}
-	r.ready = r.Listening() && !r.Suspended
+	r.ready = r.Listening && !r.Suspended
 	if path := inst.rec.Assignment.Template.Probes.Readiness.Path; r.ready && path != "" {
 		if r.Detail = checkReadyPath(ctx, inst.addr, path); r.Detail != "" {
 			r.ready, r.lines = false, inst.output.LastLines(reportedLogLines)
@@ -160,7 +161,7 @@ func (sv *supervisor) applyReadiness(inst *instance, result readinessResult, per
 // for timeout. It returns result, adding to its Detail how long the port has been closed.
 func (inst *instance) trackListenerLocked(result readinessResult, timeout time.Duration) readinessResult {
 	switch {
-	case result.Listening(): // even if the HTTP check fails: a restart would not fix a broken dependency
+	case result.Listening: // even if the HTTP check fails: a restart would not fix a broken dependency
 		inst.lastListening, inst.listenerLost = time.Now(), false
 		if inst.wasLive && !result.ready && result.Detail != "" {
 			result.Detail = "was ready earlier, but " + result.Detail

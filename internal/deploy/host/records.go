@@ -4,14 +4,12 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
@@ -22,16 +20,17 @@ const (
 	dirInstances  = "instances"
 	dirLogs       = "logs"
 	dirFailedLogs = "failed-logs"
+	dirShims      = "shims"
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
 	dirIdentities = "identities"
 	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"
-	fileHostID    = "marker.json" // the random ID with which the host marks its processes
+	fileHostID    = "marker.json" // the state directory's random ID
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
-	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirWork, dirArtifacts)
+	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts)
 }
 
 // slotRecord is the state of a slot that is saved to disk.
@@ -53,8 +52,7 @@ func (r slotRecord) Check(fileName string) error {
 }
 
 // instanceRecord is the persisted state of an instance. It is written before the process starts, and
-// again with the PID. If the host crashes in between, it finds the process by the instance ID in its
-// environment.
+// again when it first becomes ready. The instance's shim holds a copy.
 type instanceRecord struct {
 	ID         string             `json:"id"`
 	Assignment service.Assignment `json:"assignment"` // at the time of launch
@@ -63,9 +61,8 @@ type instanceRecord struct {
 	Dir        string             `json:"dir,omitempty"` // deleted with the instance
 	// Announced is true if gateways may know about the instance.
 	Announced bool   `json:"offered,omitempty"`
-	Boot      string `json:"boot"` // the machine's boot ID at launch
-	Pid       int    `json:"pid,omitempty"`
-	Start     uint64 `json:"start,omitempty"` // process start, in clock ticks since boot
+	Boot      string `json:"boot"`          // the machine's boot ID at launch
+	Pid       int    `json:"pid,omitempty"` // never signaled: it may have been reused
 }
 
 // Check returns an error if the record does not match its file name or has an invalid slot.
@@ -80,37 +77,20 @@ func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
 
 func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }
 
-// hostIDRecord stores the random ID by which a host recognizes its own processes.
+// hostIDRecord stores the random ID of a state directory.
 type hostIDRecord struct {
 	HostID string `json:"marker"`
 }
 
-// loadHostID returns the random ID that the host sets in its instances' environments to recognize
-// them. If the ID is not on disk, it is recovered from a running instance or generated.
+// loadHostID returns the random ID that distinguishes this host's resources from those of other hosts
+// on the machine. It generates one if there is none on disk.
 func loadHostID(dir *statedir.Dir) (string, error) {
 	m, err := statedir.ReadOrReset[hostIDRecord](dir, fileHostID)
 	if err != nil || statedir.SafeName.MatchString(m.HostID) {
 		return m.HostID, err
 	}
 	m.HostID = newID(time.Now())
-	running, _ := process.Discover() // on failure there is nothing to recover from
-	for _, p := range running {
-		id, hostID := p.Env[process.EnvInstance], p.Env[process.EnvHost]
-		// An instance's record is written before its process starts, but may be corrupt by now.
-		file := dir.Path(instanceFile(id))
-		if statedir.SafeName.MatchString(id) && statedir.SafeName.MatchString(hostID) &&
-			(exists(file) || exists(file+statedir.CorruptExt)) {
-			dir.Log.Warn("recovered the state directory's ID from a running instance", "dir", dir.Root)
-			m.HostID = hostID
-			break
-		}
-	}
 	return m.HostID, dir.WriteWithBackup(fileHostID, m)
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }
 
 func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }

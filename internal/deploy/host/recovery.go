@@ -1,202 +1,86 @@
 package host
 
 import (
+	"encoding/json"
 	"fmt"
-	"log/slog"
 	"maps"
-	"path/filepath"
+	"os"
 	"slices"
-	"strconv"
-	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// recovery reconstructs corrupt slot and instance records at startup, from the remaining records
-// and the environments of running processes. Its Locked methods need the supervisor's lock.
-type recovery struct {
-	log             *slog.Logger
-	dir             *statedir.Dir
-	bootID, userDir string
-	records         map[string]instanceRecord          // intact records by instance ID
-	mainProcs       map[string]process.InstanceProcess // main processes by instance ID
-	slots           map[string]*slot
-	corruptSlots    map[string]bool
-	adoptLocked     func(instanceRecord) (inst *instance, running bool)
+// foundInstance is an instance that an earlier host process started.
+type foundInstance struct {
+	rec      instanceRecord
+	restored bool            // its record on disk is missing or corrupt
+	proc     driver.Instance // nil if the machine has restarted since
 }
 
-// findMainProcesses returns the main process of each of a host's instances, by instance ID. The main
-// process is the instance's oldest Unix session leader.
-func findMainProcesses(hostID string) (map[string]process.InstanceProcess, error) {
-	all, err := process.Discover()
-	mainProcs := map[string]process.InstanceProcess{}
-	for _, p := range slices.Backward(all) {
-		id := p.Env[process.EnvInstance]
-		if p.SessionLeader && p.Env[process.EnvHost] == hostID && statedir.SafeName.MatchString(id) {
-			mainProcs[id] = p
-		}
-	}
-	return mainProcs, err
-}
+func (f foundInstance) running() bool { return f.proc != nil && f.proc.PID() != 0 }
 
-// rebuildSlotsLocked restores slots whose files are corrupt or missing. It copies each slot's
-// assignment from the slot's newest instance.
-func (rc *recovery) rebuildSlotsLocked() {
-	found := map[string]slotRecord{} // keyed by slot
-	started := map[string]uint64{}   // start time of the process behind each found record
-	consider := func(r instanceRecord) {
-		best, ok := found[r.Assignment.Slot]
-		newer := r.Assignment.RestartGeneration > best.Assignment.RestartGeneration
-		if ok && !sameRevisionUID(r.Assignment, best.Assignment) {
-			newer = r.Start > started[r.Assignment.Slot]
-		}
-		if !ok || newer {
-			found[r.Assignment.Slot] = slotRecord{Assignment: r.Assignment, Restarts: r.Restarts, Port: r.Port}
-			started[r.Assignment.Slot] = r.Start
+// findInstances returns the instances that have a record or a shim's directory, oldest first.
+func (l *launcher) findInstances(bootID string) ([]foundInstance, error) {
+	records, _, err := statedir.ReadAll[instanceRecord](l.dir, dirInstances)
+	if err != nil {
+		return nil, err
+	}
+	shims, err := os.ReadDir(l.dir.Path(dirShims))
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the shims of instances: %w", err)
+	}
+	restored := map[string]bool{}
+	for _, e := range shims {
+		if id := e.Name(); records[id].ID == "" && e.IsDir() {
+			if records[id], err = l.restoreRecord(id, bootID); err != nil {
+				return nil, err
+			}
+			restored[id] = true
 		}
 	}
-	for id, r := range rc.records {
-		_, running := rc.mainProcs[id]
-		if rc.corruptSlots[r.Assignment.Slot] || running {
-			consider(r)
-		}
-	}
-	for _, id := range slices.Sorted(maps.Keys(rc.mainProcs)) {
-		if slot := rc.mainProcs[id].Env[envSlot]; rc.corruptSlots[slot] && rc.records[id].ID == "" {
-			if r, err := rc.rebuildRecord(id, rc.mainProcs[id]); err == nil {
-				consider(r)
+	var found []foundInstance
+	for _, id := range slices.Sorted(maps.Keys(records)) { // IDs begin with the time
+		f := foundInstance{rec: records[id], restored: restored[id]}
+		if f.rec.Boot == bootID {
+			if f.proc, err = l.driverFor(f.rec.Assignment.Template).Adopt(l.ref(f.rec)); err != nil {
+				return nil, err
 			}
 		}
+		found = append(found, f)
 	}
-	for name, r := range found {
-		if rc.slots[name] != nil {
-			continue
-		}
-		rc.log.Warn("rebuilt a slot's record from its instances", "slot", name, "revision", r.Assignment.Revision)
-		if err := rc.dir.Write(slotFile(name), r); err != nil {
-			rc.log.Error("cannot save a rebuilt slot record", "slot", name, "error", err)
-		}
-		rc.slots[name] = newSlot(r)
-	}
+	return found, nil
 }
 
-// adoptUnrecordedLocked takes over running instances whose PID is not on disk. It returns those that
-// it kept and those that have just exited. Instances that no slot needs are scheduled to stop.
-func (rc *recovery) adoptUnrecordedLocked() (kept, exited []*instance) {
-	for _, id := range slices.Sorted(maps.Keys(rc.mainProcs)) {
-		if rc.records[id].Pid != 0 {
-			continue // already adopted, or its main process has exited
-		}
-		p := rc.mainProcs[id]
-		r, err := rc.rebuildRecord(id, p)
-		s := rc.slots[r.Assignment.Slot]
-		belongs := err == nil && s != nil && len(s.instances) < 2 && s.rec.Assignment.Revision == r.Assignment.Revision &&
-			sameRevisionUID(r.Assignment, s.rec.Assignment)
-		if !belongs {
-			rc.log.Warn("stopping an orphaned process", "pid", p.PID, "program", p.Name, "instance", id, "slot", r.Assignment.Slot, "error", err)
-			r.Assignment.Slot = "stray-" + id
-			s = newSlot(slotRecord{Assignment: r.Assignment, Stop: &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}})
-			rc.slots[s.id()] = s
-		}
-		switch inst, running := rc.adoptLocked(r); {
-		case !running:
-			exited = append(exited, inst)
-		case belongs:
-			kept = append(kept, inst)
-		}
+// restoreRecord returns the copy of an instance's record that its shim holds. If the shim has exited,
+// the record has no assignment, and serves only to clean up.
+func (l *launcher) restoreRecord(id, bootID string) (instanceRecord, error) {
+	r := instanceRecord{ID: id, Boot: bootID}
+	b, err := process.ReadRecord(l.dir.Path(dirShims, id))
+	if err != nil || b == nil {
+		return r, err
 	}
-	return kept, exited
-}
-
-// saveRebuilt persists rebuilt instance records. Errors are only logged, because the next startup can
-// rebuild them again.
-func (rc *recovery) saveRebuilt(list []*instance) {
-	for _, inst := range list {
-		if err := rc.dir.Write(instanceFile(inst.rec.ID), inst.rec); err != nil {
-			rc.log.Error("cannot save a rebuilt instance record", "instance", inst.rec.ID, "error", err)
-		}
+	if err := json.Unmarshal(b, &r); err != nil {
+		return r, fmt.Errorf("cannot restore the record of instance %s: %w", id, err)
 	}
-}
-
-// rebuildRecord reconstructs an instance's record from its running process. On error, it returns a
-// partial record.
-func (rc *recovery) rebuildRecord(id string, p process.InstanceProcess) (instanceRecord, error) {
-	r := instanceRecord{ID: id, Boot: rc.bootID, Pid: p.PID, Start: p.Start, Announced: true, Dir: rc.findInstanceDir(id)}
-	if stored, ok := rc.records[id]; ok {
-		stored.Pid, stored.Start = p.PID, p.Start
-		return stored, nil
-	}
-	env := p.Env // it does not show whether gateways know the instance, so Offered assumes that they do
-	r.Port, _ = strconv.Atoi(env[envPort])
-	generation, _ := strconv.ParseInt(env[envRestartGeneration], 10, 32)
-	r.Assignment = service.Assignment{
-		Slot: env[envSlot], Service: env[envService], Revision: env[envRevision], RevisionUID: env[envRevisionUID], Group: env[envRevision], RestartGeneration: int32(generation),
-		Token: env[envToken],
-	}
-	a := &r.Assignment
-	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" || r.Port <= 0 || r.Port > 65535 {
-		if r.Port <= 0 || r.Port > 65535 {
-			r.Port, r.Announced = 0, false // it cannot have been offered without a port
-		}
-		return r, fmt.Errorf("the process environment lacks a valid slot, service, revision or port")
-	}
-	if known, ok := rc.findAssignment(*a); ok {
-		a.Group, a.Template, a.MinReady = known.Group, known.Template, known.MinReady
-	} else {
-		a.Template = inferTemplate(p, r)
-	}
-	if s := rc.slots[a.Slot]; s != nil {
-		r.Restarts = s.rec.Restarts
-	}
+	r.Announced = true // the copy predates any offer to gateways
 	return r, nil
 }
 
-// findAssignment returns a stored assignment with target's revision, preferably for the same slot.
-func (rc *recovery) findAssignment(target service.Assignment) (service.Assignment, bool) {
-	if s := rc.slots[target.Slot]; s != nil && s.rec.Assignment.Revision == target.Revision && sameRevisionUID(target, s.rec.Assignment) {
-		return s.rec.Assignment, true
-	}
-	for _, s := range rc.slots {
-		if o := s.rec.Assignment; o.Service == target.Service && o.Revision == target.Revision && sameRevisionUID(target, o) {
-			return o, true
+// inferSlots returns, by slot ID, the records that the slots' newest instances imply. An instance
+// shows that its slot is still assigned if the slot's record is corrupt, or if the instance is both
+// running and recorded. instances must be ordered oldest first.
+func inferSlots(instances []foundInstance, corruptSlots map[string]bool) map[string]slotRecord {
+	slots := map[string]slotRecord{}
+	for _, f := range instances {
+		a := f.rec.Assignment
+		if !corruptSlots[a.Slot] && (f.restored || !f.running()) {
+			continue
+		}
+		if best := slots[a.Slot].Assignment; !sameRevisionUID(a, best) || a.RestartGeneration >= best.RestartGeneration {
+			slots[a.Slot] = slotRecord{Assignment: a, Restarts: f.rec.Restarts, Port: f.rec.Port}
 		}
 	}
-	for _, r := range rc.records {
-		if o := r.Assignment; o.Service == target.Service && o.Revision == target.Revision && sameRevisionUID(target, o) {
-			return o, true
-		}
-	}
-	return service.Assignment{}, false
-}
-
-// inferTemplate reconstructs a running process's command, environment and directory, so that the host
-// can restart it even before the control plane resends those settings.
-func inferTemplate(p process.InstanceProcess, r instanceRecord) service.Template {
-	t := service.Template{Env: map[string]string{}}
-	args, dir := p.Command()
-	for _, arg := range args {
-		t.Command = append(t.Command, strings.ReplaceAll(strings.ReplaceAll(arg, "$", "$$"), strconv.Itoa(r.Port), "$(PORT)"))
-	}
-	reserved := []string{envPort, envService, envRevision, envRevisionUID, envSlot, envRestartGeneration, envToken, process.EnvInstance, process.EnvHost, "HOME", "TMPDIR", "PATH", "LANG"}
-	for k, v := range p.Env {
-		if !slices.Contains(reserved, k) {
-			t.Env[k] = v
-		}
-	}
-	if dir != filepath.Join(r.Dir, "dir") {
-		t.Dir = dir
-	}
-	return t
-}
-
-// findInstanceDir returns an instance's directory, or "" if it does not exist.
-func (rc *recovery) findInstanceDir(id string) string {
-	for _, dir := range []string{rc.dir.Path(dirWork, id), filepath.Join(rc.userDir, id)} {
-		if exists(dir) {
-			return dir
-		}
-	}
-	return ""
+	return slots
 }

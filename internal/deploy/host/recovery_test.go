@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"syscall"
@@ -153,50 +152,22 @@ func copyFile(t *testing.T, from, to string) {
 	}
 }
 
-func TestRecovery_KeepsChildOfAdoptedInstance(t *testing.T) {
-	dir, old := killedHost(t)
-	hostID := markerOf(t, dir)
-	helper := exec.Command("sleep", "600") // a child that started its own session
-	helper.Env = []string{"FAIRLEAD_HOST=" + hostID, "FAIRLEAD_INSTANCE=" + old.GetId()}
-	helper.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := helper.Start(); err != nil {
-		t.Fatal(err)
-	}
-	r := startHostIn(t, dir, nil)
-	r.awaitLive(t)
-	if len(host.InstancePIDs(old.GetId())) != 2 {
-		t.Error("the child of a healthy instance was killed")
-	}
-	r.shutdown(t)
-	_ = helper.Wait() // killed with its instance
-}
-
-func TestRecovery_RestoresCorruptMarker(t *testing.T) {
+func TestRecovery_ToleratesCorruptMarker(t *testing.T) {
 	for name, files := range map[string][]string{"once": {"marker.json"}, "twice": {"marker.json", "marker.json.1"}} {
 		t.Run(name, func(t *testing.T) {
 			dir, old := killedHost(t)
-			hostID := markerOf(t, dir)
 			for _, f := range files {
 				truncateHalf(t, filepath.Join(dir, f))
 			}
 			r := startHostIn(t, dir, nil)
-			if inst := r.awaitLive(t); inst.GetPid() != old.GetPid() || r.Marker() != hostID {
-				t.Errorf("adopted %v, want %v; host ID = %s, want %s", inst, old, r.Marker(), hostID)
+			if inst := r.awaitLive(t); inst.GetPid() != old.GetPid() {
+				t.Errorf("adopted %v, want %v", inst, old)
 			}
 			if _, err := os.Stat(filepath.Join(dir, "marker.json.bad")); err != nil {
 				t.Error(err)
 			}
 		})
 	}
-}
-
-func markerOf(t *testing.T, dir string) string {
-	t.Helper()
-	records := host.InstanceRecords(dir)
-	if len(records) != 1 {
-		t.Fatalf("records = %v, want one", records)
-	}
-	return host.ProcessMarker(records[0].Pid)
 }
 
 func TestRecovery_ToleratesCorruptGatewayList(t *testing.T) {

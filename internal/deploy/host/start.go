@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
@@ -21,12 +22,13 @@ func (sv *supervisor) startInstance(s *slot) {
 	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.bootID}
 	previous := lastFailedInstance(s)
 	sv.mu.Unlock()
+	launched := time.Now()
 	inst, err := sv.launch(s, r)
 	if statedir.IsDiskFull(err) {
 		sv.dir.Ballast.Shrink(err) // free space for the next attempt
 	}
 	if err == nil && previous != nil {
-		if err := inst.output.Inherit(previous.output, previous.detail); err != nil {
+		if err := inst.output.Inherit(previous.output, previous.detail, launched); err != nil {
 			sv.log.Warn("cannot preserve the previous process's log", "slot", s.id(), "error", err)
 		}
 	}
@@ -39,7 +41,8 @@ func (sv *supervisor) startInstance(s *slot) {
 	if err != nil {
 		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
 		inst.state, inst.detail = fleet.InstanceExited, err.Error()
-		inst.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
+		inst.hostError = !errors.Is(err, errcode.Invalid)
+		inst.lastLines = inst.output.LastLines(reportedLogLines)
 		close(inst.done)
 		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)

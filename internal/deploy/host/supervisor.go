@@ -4,15 +4,12 @@ import (
 	"context"
 	"hash/maphash"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
@@ -65,29 +62,14 @@ func (sv *supervisor) shutDown() {
 	sv.slotWorkers.Wait()
 }
 
-func (sv *supervisor) runningInstances() []*instance {
-	sv.mu.Lock()
-	defer sv.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Values(sv.instances)), func(inst *instance) bool { return !inst.running() })
-}
-
-// recordChildProcesses scans once for each instance's subprocesses, so they can be killed with it.
-func (sv *supervisor) recordChildProcesses() {
-	var trees []*process.Tree
-	for _, inst := range sv.runningInstances() {
-		trees = append(trees, inst.proc)
-	}
-	if err := process.TrackDescendants(trees); err != nil {
-		sv.log.Error("cannot track the descendants of instances", "error", err)
-	}
-}
-
 func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sources := make(map[string]logs.InstanceLog, len(sv.instances))
 	for id, inst := range sv.instances {
-		sources[id] = inst.instanceLog()
+		log := inst.instanceLog()
+		log.Crashed = !inst.running() && !inst.stopping
+		sources[id] = log
 	}
 	return sources
 }

@@ -78,7 +78,7 @@ type Instance struct {
 	Detail string `json:"detail,omitempty"`
 	// LastLines is the end of the instance's log. It is empty while the instance is live.
 	LastLines []string `json:"lastLines,omitempty"`
-	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
+	// ExitStatus is shown as text: "exit status 3", "signal: killed", "out of memory".
 	ExitStatus string `json:"exitStatus,omitempty"`
 	Adopted    bool   `json:"adopted,omitempty"` // taken over from an earlier host process
 	// ExitReason describes this process if it has exited, and otherwise the slot's previous one.

@@ -71,7 +71,7 @@ func hostConfig(name, dir, control string) host.Config {
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithPerRPCCredentials(fakeIdentity(name)),
 		},
-		Timing: host.Timing{Redial: 100 * time.Millisecond, KillTimeout: time.Second},
+		Timing: host.Timing{Redial: 100 * time.Millisecond},
 	}
 }
 

@@ -32,16 +32,9 @@ func (dir ArchiveDir) tokenPath(instance string) string {
 
 // Add saves the last output of an exited instance, so that it can be read after cleanup.
 func (dir ArchiveDir) Add(log InstanceLog) error {
-	var text []byte
-	for _, path := range []string{log.File.rotatedPath(), log.File.Path} {
-		part, _, err := readEnd(path, maxArchivedLogBytes)
-		if err != nil {
-			return err
-		}
-		text = append(text, part...)
-	}
-	if len(text) == 0 {
-		return nil
+	text, err := readEnd(log.File.allPaths(), maxArchivedLogBytes)
+	if err != nil || len(text) == 0 {
+		return err
 	}
 	name := strings.Join([]string{log.ID, log.Service, log.Revision, log.RevisionUID}, "_")
 	if !statedir.SafeName.MatchString(name) {
@@ -53,7 +46,6 @@ func (dir ArchiveDir) Add(log InstanceLog) error {
 	if err := os.WriteFile(dir.tokenPath(log.ID), []byte(log.Token), 0o600); err != nil {
 		return err
 	}
-	text = text[max(len(text)-maxArchivedLogBytes, 0):]
 	return errors.Join(os.WriteFile(filepath.Join(string(dir), name), text, 0o600), dir.prune())
 }
 
@@ -66,7 +58,7 @@ func (dir ArchiveDir) list() ([]InstanceLog, error) {
 			token, _ := os.ReadFile(dir.tokenPath(f[0])) // without it, the log must still be pruned
 			out = append(out, InstanceLog{
 				ID: f[0], Service: f[1], Revision: f[2], RevisionUID: f[3], Token: string(token),
-				File: &File{Path: filepath.Join(string(dir), e.Name())},
+				File: &File{Path: filepath.Join(string(dir), e.Name())}, Crashed: true,
 			})
 		}
 	}

@@ -1,23 +1,27 @@
 package logs
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"iter"
 	"slices"
-	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/merge"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 const (
 	followInterval   = 100 * time.Millisecond
 	defaultTailLines = 100
-	maxLineLength    = 64 << 10 // longer lines are split
 	linesPerSend     = 256
+	bytesPerSend     = 256 << 10
 )
 
 // InstanceLog is the log of one instance.
@@ -25,6 +29,7 @@ type InstanceLog struct {
 	ID, Service, Revision, RevisionUID string
 	Token                              string // signed proof that this host may run the instance
 	File                               *File
+	Crashed                            bool // the instance failed and has not been replaced yet
 }
 
 // Sender answers the control plane's log requests.
@@ -34,81 +39,35 @@ type Sender struct {
 	Archive     ArchiveDir // logs of removed instances of failed revisions
 }
 
-// reader tracks a request's progress through one instance's log.
-type reader struct {
-	log     InstanceLog
-	pos     position
-	partial []byte // an unterminated line
-}
-
-// Send streams the logs that req selects to the control plane. If req asks to follow them, it keeps
-// sending new lines until ctx is done.
+// Send streams the logs that req selects to the control plane, merged in time order. If req asks to
+// follow them, it keeps sending new lines until ctx is done.
 func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, req *pb.LogRequest) error {
 	stream, err := client.SendLog(ctx)
 	if err != nil {
 		return err
 	}
-	readers := map[string]*reader{} // keyed by instance ID
+	u := &upload{req: req, stream: stream, sources: map[string]*source{}}
+	defer u.close()
 	for {
-		lines, err := s.unreadLines(req, readers)
-		msg := &pb.SendLogRequest{Id: req.GetId()}
-		if err != nil {
-			msg.Error = err.Error()
-		}
-		for first := true; first || len(lines) > 0; first = false {
-			n := min(len(lines), linesPerSend)
-			msg.Lines, lines = lines[:n], lines[n:]
-			if n == 0 && msg.Error == "" && req.GetFollow() {
-				break
-			}
-			if serr := stream.Send(msg); serr != nil {
-				_, rerr := stream.CloseAndRecv()
-				return rerr
-			}
+		var logs []InstanceLog
+		if logs, err = s.matchingLogs(req); err == nil {
+			err = u.sendUnread(logs)
 		}
 		if err != nil || !req.GetFollow() {
-			_, rerr := stream.CloseAndRecv()
-			return rerr
+			break
 		}
 		if !retry.Sleep(ctx, followInterval) {
 			return nil
 		}
 	}
-}
-
-// unreadLines returns the new lines of all logs that req selects, and advances readers, which is
-// keyed by instance ID. If readers is empty, it starts from each log's last lines.
-func (s Sender) unreadLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.LogLine, error) {
-	first := len(readers) == 0
-	var out []*pb.LogLine
-	sources, err := s.matchingLogs(req)
 	if err != nil {
-		return nil, err
+		_ = stream.Send(&pb.SendLogRequest{Id: req.GetId(), Error: err.Error()}) // a failure is returned below
 	}
-	for _, log := range sources {
-		r := readers[log.ID]
-		if r == nil {
-			r = &reader{log: log}
-			readers[log.ID] = r
-			if first {
-				lines, err := r.readTail(req)
-				if err != nil {
-					return nil, err
-				}
-				out = append(out, lines...)
-			}
-		}
-		r.log = log // the token may have been renewed
-		lines, err := r.readLines(!req.GetFollow())
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, lines...)
-	}
-	return out, nil
+	_, err = stream.CloseAndRecv()
+	return err
 }
 
-// matchingLogs returns the current and archived logs that req selects, oldest first.
+// matchingLogs returns the current and archived logs that req selects.
 func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 	all := s.CurrentLogs()
 	if len(req.GetRetained()) > 0 {
@@ -129,58 +88,110 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 			out = append(out, log)
 		}
 	}
-	slices.SortFunc(out, func(a, b InstanceLog) int { return strings.Compare(a.ID, b.ID) })
 	return out, nil
 }
 
-func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
-	lines, at, err := r.log.File.tail(cmp.Or(int(req.GetTailLines()), defaultTailLines))
-	if err != nil {
-		return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.log.ID, err)
-	}
-	r.pos = at
-	var out []*pb.LogLine
-	for _, text := range lines {
-		out = append(out, r.newLogLine(text))
-	}
-	return out, nil
+// upload is the response to one log request.
+type upload struct {
+	req      *pb.LogRequest
+	stream   pb.HostControlService_SendLogClient
+	sources  map[string]*source // by instance ID
+	caughtUp bool               // the lines that predate the request have been sent
 }
 
-func (r *reader) newLogLine(text []byte) *pb.LogLine {
-	return &pb.LogLine{
-		Instance: r.log.ID, Revision: r.log.Revision, Text: bytes.Clone(text),
-		AssignmentToken: r.log.Token,
+// source is an upload's position in one instance's log.
+type source struct {
+	reader
+	log   InstanceLog
+	final bool // it is being read for the last time
+	err   error
+}
+
+// sendUnread sends the new lines of the given logs, and the last lines of those that were removed.
+func (u *upload) sendUnread(logs []InstanceLog) error {
+	for _, src := range u.sources {
+		src.final = true
+	}
+	for _, log := range logs {
+		if u.sources[log.ID] == nil {
+			u.sources[log.ID] = &source{}
+		}
+		src := u.sources[log.ID]
+		src.log, src.final = log, !u.req.GetFollow() // the log's token may have been renewed
+	}
+	var streams []func() (*pb.LogLine, bool)
+	for _, src := range u.sources {
+		if src.err = src.refresh(u.paths(src.log)); src.err == nil && !u.caughtUp {
+			src.err = src.seekTail(cmp.Or(int(u.req.GetTailLines()), defaultTailLines))
+		}
+		streams = append(streams, func() (*pb.LogLine, bool) { return src.nextSince(u.req.GetSince()) })
+	}
+	byTime := func(a, b *pb.LogLine) int { return a.GetTime().AsTime().Compare(b.GetTime().AsTime()) }
+	if err := u.send(merge.Sorted(streams, byTime)); err != nil {
+		return err
+	}
+	for id, src := range u.sources {
+		if !errors.Is(src.err, io.EOF) {
+			return fmt.Errorf("cannot read the log of instance %s: %w", id, src.err)
+		}
+		if src.final {
+			src.close()
+			delete(u.sources, id)
+		}
+	}
+	return nil
+}
+
+// paths returns the files of a log that may have lines to send.
+func (u *upload) paths(log InstanceLog) []string {
+	switch {
+	case u.req.GetPrevious() && !log.Crashed:
+		return []string{log.File.previousPath()}
+	case u.req.GetPrevious() || u.caughtUp:
+		return log.File.ownPaths()
+	default:
+		return log.File.allPaths()
 	}
 }
 
-// readLines returns the next complete lines. If flush is set, it includes an unterminated line.
-func (r *reader) readLines(flush bool) ([]*pb.LogLine, error) {
-	var out []*pb.LogLine
-	buf := make([]byte, 64<<10)
-	for range 16 { // bounded, so that one log cannot starve the others
-		n, at, err := r.log.File.read(r.pos, buf)
-		if err != nil {
-			return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.log.ID, err)
+// send sends lines in batches of limited size.
+func (u *upload) send(lines iter.Seq[*pb.LogLine]) error {
+	var batch []*pb.LogLine
+	size := 0
+	for l := range lines {
+		batch, size = append(batch, l), size+len(l.GetText())
+		if len(batch) < linesPerSend && size < bytesPerSend {
+			continue
 		}
-		if n == 0 {
-			break
+		if err := u.stream.Send(&pb.SendLogRequest{Id: u.req.GetId(), Lines: batch}); err != nil {
+			return err
 		}
-		r.pos = at
-		r.partial = append(r.partial, buf[:n]...)
-		for {
-			end := bytes.IndexByte(r.partial, '\n')
-			if end < 0 && len(r.partial) < maxLineLength {
-				break
-			}
-			if end < 0 {
-				out, r.partial = append(out, r.newLogLine(r.partial)), nil
-				break
-			}
-			out, r.partial = append(out, r.newLogLine(r.partial[:end])), r.partial[end+1:]
+		batch, size = nil, 0
+	}
+	if len(batch) == 0 && u.caughtUp {
+		return nil
+	}
+	u.caughtUp = true
+	return u.stream.Send(&pb.SendLogRequest{Id: u.req.GetId(), Lines: batch, CaughtUp: true})
+}
+
+func (u *upload) close() {
+	for _, src := range u.sources {
+		src.close()
+	}
+}
+
+// nextSince returns the next line that is not older than since, which may be nil. When it returns
+// false, src.err holds the reason.
+func (src *source) nextSince(since *timestamppb.Timestamp) (*pb.LogLine, bool) {
+	for src.err == nil {
+		var l line
+		if l, src.err = src.next(src.final); src.err == nil && (since == nil || !l.time.Before(since.AsTime())) {
+			return &pb.LogLine{
+				Instance: src.log.ID, Revision: src.log.Revision, AssignmentToken: src.log.Token,
+				Time: timestamppb.New(l.time), Text: l.text,
+			}, true
 		}
 	}
-	if flush && len(r.partial) > 0 {
-		out, r.partial = append(out, r.newLogLine(r.partial)), nil
-	}
-	return out, nil
+	return nil, false
 }

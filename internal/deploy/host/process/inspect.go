@@ -5,43 +5,51 @@ import (
 	"maps"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
 )
 
-// SocketState describes whether an instance is listening on its assigned address.
-type SocketState struct {
-	Detail    string // why the instance cannot serve; may be empty if no diagnosis was requested
-	Unknown   bool   // the machine's sockets could not be listed
-	Suspended bool   // the listening process is paused by SIGSTOP or a debugger
-
-	socket *instanceSocket
+// CheckListening implements [driver.Instance].
+func (inst *Instance) CheckListening(diagnose bool) driver.SocketState {
+	return inst.CheckSocket(inst.ref.Addr, diagnose)
 }
 
-// Listening reports whether one of the instance's processes listens on the assigned address.
-func (s SocketState) Listening() bool { return s.socket != nil }
-
-// CheckListening checks whether the instance listens on addr. With diagnose, it runs a slower search
-// to explain a failure. Calls on one Tree must not overlap.
-func (t *Tree) CheckListening(addr netip.AddrPort, diagnose bool) SocketState {
-	s := SocketState{socket: t.socket}
-	if s.socket == nil || !s.socket.isOpen() {
-		s = t.findSocket(addr, diagnose)
+// CheckSocket is like CheckListening, for an address in the main process's network namespace. Once
+// it has found the socket, a check only reads one link and one file in /proc.
+func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.SocketState {
+	inst.mu.Lock()
+	defer inst.mu.Unlock()
+	if inst.socket == nil || !inst.socket.isOpen() {
+		match, err := inst.findSocket(addr, diagnose)
+		if err != nil {
+			return driver.SocketState{Detail: err.Error(), Unknown: true}
+		}
+		if inst.socket = match.socket; match.socket == nil {
+			return driver.SocketState{Detail: match.detail}
+		}
 	}
-	if t.socket = s.socket; s.socket == nil {
-		return s
-	}
-	pid, _ := strconv.Atoi(strings.Split(s.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
+	s := driver.SocketState{Listening: true}
+	pid, _ := strconv.Atoi(strings.Split(inst.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
 	if p, err := Stat(pid); err != nil || p.State != 'T' && p.State != 't' {
-		t.suspendedChecks = 0
-	} else if t.suspendedChecks++; t.suspendedChecks > 1 { // profilers stop a process briefly
+		inst.suspendedChecks = 0
+	} else if inst.suspendedChecks++; inst.suspendedChecks > 1 { // profilers stop a process briefly
 		s.Suspended = true
 		s.Detail = fmt.Sprintf("process %d is stopped (SIGSTOP or a debugger) and cannot serve "+
 			"connections; resume it with kill -CONT %[1]d", pid)
 	}
 	return s
+}
+
+// socketMatch is an instance's listening socket, or an optional explanation of why it has none.
+type socketMatch struct {
+	socket *instanceSocket
+	detail string
 }
 
 // instanceSocket is an instance's listening socket. It is open while fdPath links to inode.
@@ -55,65 +63,56 @@ func (s *instanceSocket) isOpen() bool {
 	return ok && inode == s.inode
 }
 
-// findSocket looks for a socket listening on addr among the processes in the instance's Unix session.
-// With diagnose, it runs a slower search to explain a failure.
-func (t *Tree) findSocket(addr netip.AddrPort, diagnose bool) SocketState {
-	all, err := machineListeners()
-	if err != nil {
-		return SocketState{Detail: err.Error(), Unknown: true}
-	}
-	onPort := slices.ContainsFunc(all, func(l listener) bool { return l.addr.Port() == addr.Port() })
-	if !onPort && !diagnose {
-		return SocketState{}
-	}
-	if !diagnose {
-		if s := matchSockets(all, openSockets(t.mainProc.pid), addr); s.socket != nil {
-			return s
-		}
-	}
-	own := map[uint64]string{} // /proc links, keyed by inode
-	pids, detached := t.sessionPIDs(diagnose)
-	for _, pid := range pids {
-		maps.Copy(own, openSockets(pid))
-	}
-	s := matchSockets(all, own, addr)
-	if s.socket == nil && len(detached) > 0 {
-		s.Detail = daemonizedMessage(detached[0])
-	}
-	return s
-}
-
-// sessionPIDs returns the PIDs in the instance's Unix session, main process first. With findDetached,
-// it also returns the descendants that have left the session.
-func (t *Tree) sessionPIDs(findDetached bool) (pids []int, detached []Info) {
-	pids = []int{t.mainProc.pid}
-	if !findDetached {
-		all, _ := List() // empty on failure
-		for _, p := range all {
-			if p.session == t.mainProc.pid && p.PID != t.mainProc.pid {
-				pids = append(pids, p.PID)
+// findSocket looks for a socket listening on addr among the workload's processes. With diagnose, it
+// also considers their sockets on other ports.
+func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatch, error) {
+	accepts := func(netip.AddrPort) bool { return true } // another namespace cannot be dialed
+	if sharesNetwork(inst.PID()) {
+		accepts = canDial
+		if onPort, err := queryListeners(addr.Port()); err == nil { // the kernel may lack sock_diag
+			var match socketMatch
+			if len(onPort) > 0 {
+				match = matchSockets(onPort, inst.ownSockets(), addr, accepts)
+			}
+			if match.socket != nil || !diagnose {
+				return match, nil
 			}
 		}
-		return pids, nil
 	}
-	procs, err := t.snapshot().findDescendants()
-	if err != nil {
-		return pids, nil
+	own := inst.ownSockets()
+	if len(own) == 0 {
+		return socketMatch{detail: NotListeningMessage(int(addr.Port()))}, nil
 	}
-	t.setDescendants(procs)
-	for _, p := range procs {
-		if p.session == t.mainProc.pid {
-			pids = append(pids, p.PID)
-		} else {
-			detached = append(detached, p)
+	all, err := readListeners(inst.PID())
+	return matchSockets(all, own, addr, accepts), err
+}
+
+// ownSockets returns the /proc paths of the workload's sockets by inode, excluding those of helpers.
+// For a shared socket it prefers the parent process, which tends to outlive its workers.
+func (inst *Instance) ownSockets() map[uint64]string {
+	own := map[uint64]string{}
+	for _, child := range slices.Backward(shim.Children(inst.status.ShimPID)) {
+		if slices.Contains(inst.status.Helpers, child) {
+			continue
+		}
+		for _, pid := range slices.Backward(withDescendants(child)) {
+			maps.Copy(own, openSockets(pid))
 		}
 	}
-	return pids, detached
+	return own
+}
+
+// sharesNetwork reports whether a process is in the host's network namespace.
+func sharesNetwork(pid int) bool {
+	ours, _ := os.Readlink("/proc/self/ns/net")
+	theirs, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", pid))
+	return ours == theirs
 }
 
 // matchSockets finds the instance's socket that listens on wantAddr, or describes the mismatch.
-// listeners covers the whole machine. fdPaths maps the instance's socket inodes to /proc paths.
-func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr netip.AddrPort) SocketState {
+// fdPaths maps the instance's socket inodes to /proc paths. accepts tests whether a socket bound to
+// [::] also serves an IPv4 address.
+func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr netip.AddrPort, accepts func(netip.AddrPort) bool) socketMatch {
 	var addrs []netip.AddrPort
 	socket := &instanceSocket{}
 	for _, l := range listeners {
@@ -129,13 +128,13 @@ func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr neti
 		}
 	}
 	r, detail := matchListeners(addrs, wantAddr)
-	if r == maybeReachable && !canDial(wantAddr) {
+	if r == maybeReachable && !accepts(wantAddr) {
 		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", wantAddr.Port(), wildcardAddress(wantAddr.Addr()), wantAddr.Addr())
 	}
 	if r == unreachable {
-		return SocketState{Detail: detail}
+		return socketMatch{detail: detail}
 	}
-	return SocketState{socket: socket}
+	return socketMatch{socket: socket}
 }
 
 func canDial(a netip.AddrPort) bool {

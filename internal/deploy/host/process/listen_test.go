@@ -113,10 +113,10 @@ func FuzzParseStat(f *testing.F) {
 func TestMatchSockets_RequiresOwnSocket(t *testing.T) {
 	at := netip.MustParseAddrPort("127.0.0.1:20001")
 	all := []listener{{addr: at, inode: 7}}
-	if s := matchSockets(all, map[uint64]string{8: "its own"}, at); s.socket != nil || !strings.Contains(s.Detail, "does not listen") {
+	if s := matchSockets(all, map[uint64]string{8: "its own"}, at, canDial); s.socket != nil || !strings.Contains(s.detail, "does not listen") {
 		t.Errorf("matched another process's socket: %+v", s)
 	}
-	if s := matchSockets(all, map[uint64]string{7: "its own"}, at); s.socket == nil {
+	if s := matchSockets(all, map[uint64]string{7: "its own"}, at, canDial); s.socket == nil {
 		t.Errorf("did not match the instance's socket: %+v", s)
 	}
 }

@@ -1,14 +1,11 @@
 package process
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -21,7 +18,6 @@ type Info struct {
 	Parent  int
 	session int
 	Start   uint64 // clock ticks since boot
-	exit    int    // wait status after exit; zero if access is denied
 }
 
 // Exited reports whether the process is a zombie or dead.
@@ -57,11 +53,7 @@ func parseStat(s string) (Info, error) {
 	if err := errors.Join(perr, serr, terr); err != nil {
 		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
 	}
-	p := Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}
-	if len(f) > 49 {
-		p.exit, _ = strconv.Atoi(f[49])
-	}
-	return p, nil
+	return Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}, nil
 }
 
 // List returns all visible processes, omitting those that exit during the scan.
@@ -81,21 +73,6 @@ func List() ([]Info, error) {
 		}
 	}
 	return out, nil
-}
-
-// readEnviron returns a process's initial environment, or nil if it is unreadable.
-func readEnviron(pid int) map[string]string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
-	if err != nil {
-		return nil
-	}
-	out := map[string]string{}
-	for kv := range bytes.SplitSeq(b, []byte{0}) {
-		if k, v, ok := strings.Cut(string(kv), "="); ok {
-			out[k] = v
-		}
-	}
-	return out
 }
 
 // openSockets returns the /proc/PID/fd paths of a process's sockets, keyed by inode.
@@ -122,10 +99,11 @@ func socketInode(fdPath string) (uint64, bool) {
 	return inode, err == nil
 }
 
-// machineListeners returns all listening TCP sockets on the machine.
-func machineListeners() ([]listener, error) {
+// readListeners returns all listening TCP sockets in a process's network namespace.
+func readListeners(pid int) ([]listener, error) {
 	var out []listener
-	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+	for _, table := range []string{"tcp", "tcp6"} {
+		name := fmt.Sprintf("/proc/%d/net/%s", pid, table)
 		f, err := os.Open(name)
 		if errors.Is(err, os.ErrNotExist) {
 			continue // a machine without IPv6
@@ -198,12 +176,6 @@ func BootID() (string, error) {
 	return strings.TrimSpace(string(b)), nil
 }
 
-// envHasInstanceID reports whether a process has the instance's ID in its environment.
-func envHasInstanceID(p Info, instance string) bool {
-	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ") // unreadable means no
-	return strings.Contains("\x00"+string(b), "\x00"+EnvInstance+"="+instance+"\x00")
-}
-
 func readDirNames(dir string) ([]string, error) {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -211,41 +183,4 @@ func readDirNames(dir string) ([]string, error) {
 	}
 	defer d.Close()
 	return d.Readdirnames(-1)
-}
-
-// Environment variables that identify the processes of an instance, even without its record.
-const (
-	EnvInstance = "FAIRLEAD_INSTANCE"
-	EnvHost     = "FAIRLEAD_HOST"
-)
-
-// InstanceProcess is an instance's main process or one of its descendants. Any Fairlead host process
-// on this machine may have started the instance.
-type InstanceProcess struct {
-	Info
-	Env           map[string]string
-	SessionLeader bool
-}
-
-// Discover returns the running processes of all instances on this machine, oldest first. It
-// recognizes them by EnvHost, and omits the calling process.
-func Discover() ([]InstanceProcess, error) {
-	all, err := List()
-	var found []InstanceProcess
-	for _, p := range all {
-		if env := readEnviron(p.PID); env[EnvHost] != "" && !p.Exited() && p.PID != os.Getpid() {
-			found = append(found, InstanceProcess{p, env, p.session == p.PID})
-		}
-	}
-	slices.SortFunc(found, func(a, b InstanceProcess) int { return cmp.Compare(a.Start, b.Start) })
-	return found, err
-}
-
-// Command returns the process's arguments and working directory. Each is empty if unreadable.
-func (i Info) Command() (args []string, dir string) {
-	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", i.PID)); err == nil {
-		args = strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")
-	}
-	dir, _ = os.Readlink(fmt.Sprintf("/proc/%d/cwd", i.PID))
-	return args, dir
 }

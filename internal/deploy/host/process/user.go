@@ -8,18 +8,13 @@ import (
 	"strconv"
 	"syscall"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// User is the account that an instance runs as. A nil *User means the host's own account.
-type User struct {
-	Home       string
-	Credential *syscall.Credential
-}
-
 // LookupUser finds a user and its groups by name or UID. It returns nil for an empty name or the
 // host's own user. Any other user requires the host to run as root.
-func LookupUser(name string) (*User, error) {
+func LookupUser(name string) (*driver.User, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -52,7 +47,7 @@ func LookupUser(name string) (*User, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read user %q: %w", name, err)
 	}
-	return &User{Home: u.HomeDir, Credential: cred}, nil
+	return &driver.User{Home: u.HomeDir, Credential: cred}, nil
 }
 
 // MakeUserInstancesDir creates the parent directory for instances that run as other users, who can only

@@ -7,8 +7,9 @@
 // run before the program's large packages allocate memory, this package imports only basic parts of
 // the standard library.
 //
-// A shim inherits a listening Unix socket. Each connection carries one [Request] and its replies, as
-// JSON. The first connection instead carries the [Spec], and is then answered like [OpWatch].
+// A shim inherits the pipe for the instance's output and a listening Unix socket. Connections carry
+// [Request] messages and their replies, as JSON. The first connection begins with the [Spec] instead,
+// which is answered like [OpWatch]. Secret values are thus never on disk or in the shim's arguments.
 package shim
 
 import (

@@ -1,0 +1,133 @@
+// Package process runs instances as Linux processes. [Driver] runs programs directly on the host.
+// [Instance] is the client of an instance's shim, on which other drivers also build.
+package process
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+var errEmptyCommand = errcode.New(errcode.Invalid, "", "cannot run an empty command")
+
+// Driver runs instances that share the host's file system and network.
+type Driver struct {
+	// Path is the default value of $PATH.
+	Path string
+	// Artifact returns the path of the executable with the given digest, downloading it if necessary.
+	Artifact func(ctx context.Context, digest string) (string, error)
+}
+
+// Prepare implements [driver.Driver].
+func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
+	switch {
+	case len(t.Command) == 0:
+		return errEmptyCommand
+	case t.Artifact != "":
+		_, err = d.Artifact(ctx, t.Artifact)
+	case t.Source == "": // otherwise, the command may be one of the source files
+		_, err = FindCommand(t.Command[0], t.Dir, cmp.Or(t.Env["PATH"], d.Path))
+	}
+	if t.Dir != "" && t.Source == "" {
+		return cmp.Or(checkWorkDir(t.Dir), err)
+	}
+	return err
+}
+
+func checkWorkDir(dir string) error {
+	if st, err := os.Stat(dir); err != nil || !st.IsDir() || !filepath.IsAbs(dir) {
+		return errcode.New(errcode.Invalid, "", "working directory %s does not exist", dir)
+	}
+	return nil
+}
+
+// Start implements [driver.Driver].
+func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, error) {
+	cmd, err := d.command(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	inst, err := Launch(ctx, spec, shim.Step{Command: cmd})
+	if err != nil {
+		return nil, err
+	}
+	return inst, nil
+}
+
+// command creates the instance's private directories and returns its main command.
+func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Command, err error) {
+	t := spec.Template
+	if len(t.Command) == 0 {
+		return cmd, errEmptyCommand
+	}
+	work, temp := filepath.Join(spec.Dir, "dir"), filepath.Join(spec.Dir, "tmp")
+	cmd = shim.Command{Dir: cmp.Or(spec.WorkDir, t.Dir, work), Cgroups: spec.Cgroups}
+	if err := cmp.Or(makeDir(work, spec.User), makeDir(temp, spec.User), checkWorkDir(cmd.Dir)); err != nil {
+		return cmd, err
+	}
+	env := map[string]string{"PATH": d.Path, "HOME": work, "TMPDIR": temp, "LANG": cmp.Or(os.Getenv("LANG"), "C.UTF-8")}
+	if spec.User != nil {
+		cmd.Credential, env["HOME"] = spec.User.Credential, cmp.Or(spec.User.Home, work)
+	}
+	maps.Copy(env, spec.Env)
+	cmd.Env = FormatEnv(env)
+	for _, arg := range t.Command {
+		cmd.Args = append(cmd.Args, driver.ExpandVars(arg, env))
+	}
+	if t.Artifact != "" {
+		cmd.Path, err = d.installArtifact(ctx, spec)
+	} else {
+		// The name is not expanded, because errors quote it and variables may be secret.
+		cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"])
+	}
+	return cmd, err
+}
+
+// installArtifact returns a path at which the instance's user can run its executable.
+func (d *Driver) installArtifact(ctx context.Context, spec driver.Spec) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	cached, err := d.Artifact(ctx, spec.Template.Artifact)
+	if err != nil || spec.User == nil {
+		return cached, err
+	}
+	path := filepath.Join(spec.Dir, "program")
+	if err := cmp.Or(statedir.CopyFile(cached, path, 0), os.Chmod(path, 0o755)); err != nil {
+		return "", fmt.Errorf("cannot copy an artifact: %w", err)
+	}
+	return path, nil
+}
+
+// makeDir creates a directory that only user can access.
+func makeDir(dir string, user *driver.User) error {
+	err := os.MkdirAll(dir, 0o700)
+	if err == nil && user != nil {
+		err = os.Chown(dir, int(user.Credential.Uid), int(user.Credential.Gid))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot create the instance's directory: %w", err)
+	}
+	return nil
+}
+
+// Adopt implements [driver.Driver].
+func (*Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
+	inst, err := Attach(ref)
+	if err != nil {
+		return nil, err
+	}
+	return inst, nil
+}
+
+// Cleanup implements [driver.Driver]. A process leaves nothing outside its directories.
+func (*Driver) Cleanup(driver.Ref) error { return nil }

@@ -1,0 +1,67 @@
+package process_test
+
+import (
+	"crypto/rand"
+	"os"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver/drivertest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
+)
+
+func TestMain(m *testing.M) {
+	hosttest.Main()
+	reaper.Start()
+	m.Run()
+}
+
+func TestDriver(t *testing.T) {
+	drivertest.Run(t, drivertest.Config{
+		Driver: &process.Driver{Path: os.Getenv("PATH")},
+		Server: hosttest.TemplateOf(hosttest.Serves).Command,
+	})
+}
+
+func TestLaunch_Steps(t *testing.T) {
+	sh := func(script string) shim.Command {
+		return shim.Command{Path: "/bin/sh", Args: []string{"sh", "-c", script}}
+	}
+	dir := t.TempDir()
+	limited := sh(`test "$(cat ` + dir + `/cgroup.procs)" = $$ && exit 5`)
+	limited.Cgroups = []string{dir}
+	sleeper := shim.Step{Command: sh("exec sleep 700")}
+	for name, c := range map[string]struct {
+		steps []shim.Step
+		want  string // the exit status; empty if the launch fails
+	}{
+		"joins cgroups first": {[]shim.Step{{Command: limited}}, "exit status 5"},
+		"reads input":         {[]shim.Step{{Command: sh("exit $(cat <&4)"), Input: []byte("6")}}, "exit status 6"},
+		"follows a PID file": {[]shim.Step{
+			{Command: sh("sleep 700 & echo $! >" + dir + "/pid"), PIDFile: dir + "/pid"},
+			{Command: sh("echo >&3; exec sleep 700"), Role: shim.Helper, AwaitReady: true},
+			{Command: sh("kill " + shim.MainPID), Role: shim.Setup},
+		}, "signal: terminated"},
+		"helper exits":          {[]shim.Step{sleeper, {Command: sh("true"), Role: shim.Helper}}, "signal: killed"},
+		"helper is never ready": {[]shim.Step{sleeper, {Command: sh("true"), Role: shim.Helper, AwaitReady: true}}, ""},
+		"setup fails":           {[]shim.Step{sleeper, {Command: sh("false"), Role: shim.Setup}}, ""},
+		"log is unwritable":     {[]shim.Step{{Command: sh("seq 100000")}}, "exit status 0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir()}, LogPath: dir}
+			inst, err := process.Launch(t.Context(), spec, c.steps...)
+			if (err != nil) != (c.want == "") {
+				t.Fatalf("Launch: %v; want exit %q", err, c.want)
+			}
+			if err != nil {
+				return
+			}
+			if exit, err := inst.Wait(t.Context()); err != nil || exit.String() != c.want {
+				t.Errorf("Wait = %v, %v; want %s", exit, err, c.want)
+			}
+		})
+	}
+}

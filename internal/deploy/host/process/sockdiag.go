@@ -1,0 +1,93 @@
+package process
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// diagSocketID is struct inet_diag_sockid; see sock_diag(7). Its ports are big-endian.
+type diagSocketID struct {
+	Port, _ [2]byte
+	Addr, _ [16]byte
+	_       [3]uint32
+}
+
+// diagRequest is a netlink header and struct inet_diag_req_v2.
+type diagRequest struct {
+	Header                 unix.NlMsghdr
+	Family, Protocol, _, _ uint8
+	States                 uint32
+	ID                     diagSocketID
+}
+
+// diagReply is struct inet_diag_msg.
+type diagReply struct {
+	Family, _, _, _ uint8
+	ID              diagSocketID
+	_               [4]uint32
+	Inode           uint32
+}
+
+// queryListeners returns the TCP sockets that listen on a port in the host's network namespace. The
+// kernel filters them, which is far cheaper than formatting and parsing /proc/net/tcp.
+func queryListeners(port uint16) ([]listener, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	req := diagRequest{Protocol: unix.IPPROTO_TCP, States: 1 << unix.BPF_TCP_LISTEN}
+	req.Header = unix.NlMsghdr{
+		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
+	}
+	binary.BigEndian.PutUint16(req.ID.Port[:], port)
+	var found []listener
+	for _, req.Family = range []uint8{unix.AF_INET, unix.AF_INET6} {
+		b, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a type of fixed size
+		if _, err := unix.Write(fd, b); err != nil {
+			return nil, err
+		}
+		if found, err = appendDiagReplies(found, fd); err != nil {
+			return nil, err
+		}
+	}
+	return found, nil
+}
+
+func appendDiagReplies(found []listener, fd int) ([]listener, error) {
+	buf := make([]byte, 8<<10)
+	for {
+		n, err := unix.Read(fd, buf)
+		if err != nil {
+			return nil, err
+		}
+		messages, err := syscall.ParseNetlinkMessage(buf[:n])
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range messages {
+			if m.Header.Type != unix.SOCK_DIAG_BY_FAMILY { // the end or an error, with a negated errno
+				if code := int32(binary.NativeEndian.Uint32(m.Data)); code < 0 {
+					return nil, syscall.Errno(-code)
+				}
+				return found, nil
+			}
+			var r diagReply
+			if _, err := binary.Decode(m.Data, binary.NativeEndian, &r); err != nil {
+				return nil, err
+			}
+			found = append(found, r.listener())
+		}
+	}
+}
+
+func (r diagReply) listener() listener {
+	addr := netip.AddrFrom16(r.ID.Addr).Unmap()
+	if r.Family == unix.AF_INET {
+		addr = netip.AddrFrom4([4]byte(r.ID.Addr[:]))
+	}
+	return listener{netip.AddrPortFrom(addr, binary.BigEndian.Uint16(r.ID.Port[:])), uint64(r.Inode)}
+}

@@ -1,0 +1,131 @@
+package shim
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// StartTimeout limits the time that all of a [Spec]'s steps may take.
+const StartTimeout = time.Minute
+
+// closedFD leaves a file descriptor closed in a child process.
+const closedFD = ^uintptr(0)
+
+// start runs the steps and fills in s.status.
+func (s *shim) start() error {
+	deadline := time.Now().Add(StartTimeout)
+	s.status = Status{ShimPID: os.Getpid(), Record: s.spec.Record}
+	s.helperFailed = make(chan string, len(s.spec.Steps))
+	for _, step := range s.spec.Steps {
+		if s.status.PID != 0 {
+			for i, arg := range step.Args {
+				step.Args[i] = strings.ReplaceAll(arg, MainPID, strconv.Itoa(s.status.PID))
+			}
+		}
+		pid, exited, err := s.runStep(step, deadline)
+		if err != nil {
+			return err
+		}
+		switch step.Role {
+		case Main:
+			s.status.PID, s.status.Main, s.mainExited = pid, step.Command, exited
+		case Helper:
+			s.status.Helpers = append(s.status.Helpers, pid)
+			go func() {
+				s.helperFailed <- fmt.Sprintf("killed because %s ended with code %d", step.Path, Code(<-exited))
+			}()
+		case Setup:
+			if err := awaitSuccess(step, exited, deadline); err != nil {
+				return err
+			}
+		}
+	}
+	if s.status.PID == 0 {
+		return &Failure{Message: "the instance has no main process"}
+	}
+	return nil
+}
+
+// runStep starts a step, and returns the process to which its role applies.
+func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
+	if step.PIDFile == "" {
+		return s.spawnStep(step, deadline)
+	}
+	parent := step
+	parent.Cgroups = nil
+	_, exited, err := s.spawnStep(parent, deadline)
+	if err != nil {
+		return 0, nil, err
+	}
+	if err := awaitSuccess(step, exited, deadline); err != nil {
+		return 0, nil, err
+	}
+	text, err := os.ReadFile(step.PIDFile)
+	if err != nil {
+		return 0, nil, err
+	}
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	if exited = s.children.follow(pid); exited == nil {
+		return 0, nil, fmt.Errorf("the process that %s started is not running", step.Path)
+	}
+	return pid, exited, joinCgroups(pid, step.Cgroups)
+}
+
+// spawnStep starts a step's command with its extra file descriptors, and waits until it is ready.
+func (s *shim) spawnStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
+	inputFD := closedFD
+	if step.Input != nil {
+		r, w, err := os.Pipe()
+		if err != nil {
+			return 0, nil, err
+		}
+		defer r.Close()
+		inputFD = r.Fd()
+		go func() {
+			defer w.Close()
+			_, _ = w.Write(step.Input) // the command need not read it
+		}()
+	}
+	if !step.AwaitReady {
+		return s.children.spawn(step.Command, outputWriteFD, closedFD, inputFD)
+	}
+	ready, w, err := os.Pipe()
+	if err != nil {
+		return 0, nil, err
+	}
+	defer ready.Close()
+	pid, exited, err := s.children.spawn(step.Command, outputWriteFD, w.Fd(), inputFD)
+	w.Close()
+	if err != nil {
+		return 0, nil, err
+	}
+	_ = ready.SetReadDeadline(deadline) // pipes support deadlines
+	if _, err := ready.Read(make([]byte, 1)); err != nil {
+		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Path, err)
+	}
+	return pid, exited, nil
+}
+
+func awaitSuccess(step Step, exited <-chan syscall.WaitStatus, deadline time.Time) error {
+	select {
+	case status := <-exited:
+		if status != 0 {
+			return &Failure{Message: fmt.Sprintf("%s failed with code %d", step.Path, Code(status)), BadCommand: true}
+		}
+		return nil
+	case <-time.After(time.Until(deadline)):
+		return fmt.Errorf("%s did not finish within %s", step.Path, StartTimeout)
+	}
+}
+
+// Code returns a process's exit code or, like a shell, 128 plus the number of the fatal signal.
+func Code(status syscall.WaitStatus) int {
+	if status.Signaled() {
+		return 128 + int(status.Signal())
+	}
+	return status.ExitStatus()
+}

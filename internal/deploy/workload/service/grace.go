@@ -1,0 +1,14 @@
+package service
+
+import (
+	"cmp"
+	"time"
+)
+
+// DefaultGracePeriod is the default time from SIGTERM to SIGKILL.
+const DefaultGracePeriod = 10 * time.Second
+
+// GracePeriodOrDefault returns the time that an instance has to exit after SIGTERM.
+func (t Template) GracePeriodOrDefault() time.Duration {
+	return cmp.Or(max(t.GracePeriod, 0), DefaultGracePeriod)
+}
