@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,10 +38,14 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 			m.cache.wakeReconciler()
 		}
 		m.permitExits(ctx, states)
+		var recheck <-chan time.Time // a host's permission to exit also depends on the store
+		if slices.ContainsFunc(states, func(h fleet.HostState) bool { return h.Leaving && h.Connected }) {
+			recheck = time.After(pollInterval + memberCheckInterval)
+		}
 		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
 		select {
 		case <-changed:
-		case <-time.After(memberCheckInterval):
+		case <-recheck:
 		case <-ctx.Done():
 		}
 	}

@@ -125,8 +125,8 @@ func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch vie
 
 // trackLostHosts logs hosts that have just been declared lost. When a lost host reconnects or is
 // retired, it triggers a retry of all failed undo steps, which may have needed that host.
-func (m *membership) trackLostHosts() {
-	w, now := m.cluster.clusterState(), map[string]bool{} // true for hosts that are lost and not retired
+func (m *membership) trackLostHosts(w *service.ClusterState) {
+	now := map[string]bool{} // true for hosts that are lost and not retired
 	for name := range w.Expired {
 		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lostHosts[name] && !w.Hosts[name].Left && !w.Revoked[name] {
 			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: fairlead hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
@@ -216,8 +216,9 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		m.expireGateways(ctx, now.Sub(last))
 		m.recovery.checkGatewayEpochs(ctx)
 		m.readmitGateways(ctx)
-		m.trackLostHosts()
-		m.updateClusterAlerts()
+		w := m.cluster.clusterState()
+		m.trackLostHosts(w)
+		m.updateClusterAlerts(w)
 		m.recovery.releaseRestoredRoutes(ctx)
 		m.recovery.resolveRestoreAlert(ctx)
 		last = now
@@ -290,8 +291,7 @@ func (m *membership) checkAddressChange(recorded, connecting fleet.Host) error {
 }
 
 // updateClusterAlerts recomputes the alerts about hosts, gateways and corrupt store records.
-func (m *membership) updateClusterAlerts() {
-	w := m.cluster.clusterState()
+func (m *membership) updateClusterAlerts(w *service.ClusterState) {
 	hosts, unreachable := hostAlerts(m.cache, w, time.Since(m.cluster.termStart))
 	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))

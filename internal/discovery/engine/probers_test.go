@@ -335,7 +335,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 		if s.Verdict != view.Eligible || s.Rule != eligibility.ProbesOverruled || !strings.Contains(s.Explanation.Reason, "client requests succeed (99") {
 			t.Errorf("a1 is %v (%v), want probes-overruled: %s", s.Verdict, s.Rule, s.Explanation.Reason)
 		}
-		if all := strings.Join(s.Explanation.Signals, "\n"); !strings.Contains(all, "p-a1 failed") || !strings.Contains(all, "failed: health check returned 503 Service Unavailable") || !strings.Contains(all, "using http /ready") {
+		if all := strings.Join(s.Explanation.Signals, "\n"); !strings.Contains(all, "p-a1 failed") || !strings.Contains(all, "failed: GET /ready returned 503 Service Unavailable") || !strings.Contains(all, "using http /ready") {
 			t.Errorf("unexpected signals:\n%s", all)
 		}
 	})

@@ -3,7 +3,6 @@ package hostrpc
 import (
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -220,14 +219,14 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 	if !st.Connected || st.SinceLastSeen > livenessGrace {
 		until = e.lastSeen
 	}
-	for _, t := range e.instances {
+	for _, id := range slices.Sorted(maps.Keys(e.instances)) {
+		t := e.instances[id]
 		in := t.Instance
 		if in.State == fleet.InstanceLive {
 			in.LiveFor += max(until.Sub(t.reportedAt), 0)
 		}
 		st.Instances = append(st.Instances, in)
 	}
-	slices.SortFunc(st.Instances, func(x, y fleet.Instance) int { return strings.Compare(x.ID, y.ID) })
 	return st
 }
 

@@ -36,6 +36,7 @@ type Issuer struct {
 const (
 	firstIssueTimeout = 2 * time.Second // limits the delay to an instance's start
 	issueTimeout      = 10 * time.Second
+	verifyInterval = 5 * time.Minute // limits how long a damaged file goes unnoticed
 )
 
 // Instance identifies a process on this host that needs a copy of its service's certificate.
@@ -58,6 +59,10 @@ type Manager struct {
 
 	mu     sync.Mutex           // serializes renewals
 	outage logthrottle.Throttle // limits warnings while renewals fail
+
+	// Refresh uses these to skip unchanged certificates, since verifying one is expensive.
+	verifiedUntil map[string]time.Time // by service
+	verifiedWith []byte // the trusted CA bundle
 }
 
 func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
@@ -97,10 +102,18 @@ func (m *Manager) copyToInstance(inst Instance) error {
 }
 
 // Refresh renews missing or expiring certificates and updates the instances' copies. services lists
-// the instances by service name. The certificates of all other services are deleted.
+// the instances by service name. The certificates of all other services are deleted. Calls must not
+// overlap.
 func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
+	trusted, now := m.trustedBundle(), time.Now()
+	if m.verifiedUntil == nil || !bytes.Equal(trusted, m.verifiedWith) {
+		m.verifiedUntil, m.verifiedWith = map[string]time.Time{}, trusted
+	}
 	for service, instances := range services {
-		if !m.needsRenewal(service) || !m.renew(ctx, service, issueTimeout) {
+		if !now.Before(m.verifiedUntil[service]) {
+			m.verifiedUntil[service] = now.Add(min(m.untilRenewal(service, trusted), verifyInterval))
+		}
+		if now.Before(m.verifiedUntil[service]) || !m.renew(ctx, service, issueTimeout) {
 			continue
 		}
 		for _, inst := range instances {
@@ -112,6 +125,7 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	entries, _ := os.ReadDir(m.Dir) // missing until the first certificate is issued
 	for _, e := range entries {
 		if _, used := services[e.Name()]; !used && !strings.HasPrefix(e.Name(), ".") {
+			delete(m.verifiedUntil, e.Name())
 			if err := os.RemoveAll(m.serviceDir(e.Name())); err != nil {
 				m.Log.Warn("cannot delete an unused certificate", "service", e.Name(), "error", err)
 			}
@@ -119,24 +133,28 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	}
 }
 
-// needsRenewal reports whether the service's certificate is missing, is past a third of its lifetime,
-// or was issued under a different CA bundle.
-func (m *Manager) needsRenewal(service string) bool {
-	f, err := credential.Open(m.serviceDir(service))
-	return err != nil || time.Now().After(f.RenewAt()) || m.caChanged(service)
-}
-
-// caChanged reports whether the service's cached CA bundle differs from the one the host trusts.
-func (m *Manager) caChanged(service string) bool {
-	if m.Issuer.Bundle == nil {
-		return false
-	}
-	trusted, err := m.Issuer.Bundle()
+// untilRenewal returns the time until the service's certificate is past a third of its lifetime. It
+// returns zero if the certificate is missing or was issued under a CA bundle other than trusted.
+func (m *Manager) untilRenewal(service string, trusted []byte) time.Duration {
+	cert, err := credential.Open(m.serviceDir(service))
 	if err != nil {
-		return false // the host's own credentials are unavailable
+		return 0
 	}
 	files, err := credential.Load(m.serviceDir(service))
-	return err == nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), bytes.TrimSpace(trusted))
+	if err == nil && trusted != nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), trusted) {
+		return 0
+	}
+	return time.Until(cert.RenewAt())
+}
+
+// trustedBundle returns the CAs that the host trusts, or nil if they are unknown.
+func (m *Manager) trustedBundle() []byte {
+	if m.Issuer.Bundle != nil {
+		if trusted, err := m.Issuer.Bundle(); err == nil {
+			return bytes.TrimSpace(trusted)
+		}
+	}
+	return nil
 }
 
 // renew requests a certificate if the service still needs one, and reports whether it got one.
@@ -145,7 +163,7 @@ func (m *Manager) renew(ctx context.Context, service string, timeout time.Durati
 	defer cancel()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.needsRenewal(service) {
+	if m.untilRenewal(service, m.trustedBundle()) > 0 {
 		return false // renewed by a concurrent call
 	}
 	err := m.issue(limited, service)

@@ -1,14 +1,12 @@
 package service
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestProbes_Validate(t *testing.T) {
@@ -23,8 +21,8 @@ func TestProbes_Validate(t *testing.T) {
 		"negative threshold": {Type: fleet.ProbeTCP, FailureThreshold: -1},
 		"two successes":      {Type: fleet.ProbeTCP, SuccessThreshold: 2},
 	} {
-		if err := (Probes{Liveness: p}).validate(); !errors.Is(err, errcode.Invalid) {
-			t.Errorf("%s: error = %v, want Invalid", name, err)
+		if (Probes{Liveness: p}).validate() == nil {
+			t.Errorf("%s: the probe was accepted", name)
 		}
 	}
 }

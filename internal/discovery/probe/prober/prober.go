@@ -198,11 +198,17 @@ func (p *Prober) probe(ctx context.Context, state *targetState) {
 	case state.failures.count > 0 && state.failures.count < t.Check.FailureThreshold && sample.connected:
 		state.nextProbeAt = now.Add(min(state.Interval, t.Check.Period) - sample.Duration)
 	case !state.staggered:
-		state.staggered, state.nextProbeAt = true, now.Add(p.offset(state.Target))
+		state.staggered, state.nextProbeAt = true, batched(now.Add(p.offset(state.Target)), state.Interval)
 	case state.nextProbeAt.Before(now): // running late; do not burst to catch up
-		state.nextProbeAt = now.Add(state.Interval)
+		state.nextProbeAt = batched(now.Add(state.Interval), state.Interval)
 	}
 	notify.Signal(p.wake)
+}
+
+// batched moves t back to the start of a tenth of the interval, so that probes that are due at about
+// the same time share one wake-up and one report.
+func batched(t time.Time, interval time.Duration) time.Time {
+	return t.Add(t.Truncate(interval / 10).Sub(t)) // Add preserves the monotonic clock
 }
 
 const (

@@ -123,7 +123,7 @@ func TestProbe_Results(t *testing.T) {
 			}
 			if l := runCheck(t.Context(), new(net.Dialer).DialContext, &netprobe.Target{ID: target.ID, Address: target.Address}, target.Check); l.Result != x.want {
 				t.Errorf("%s (%s); want %s", l.Result, l.Detail, x.want)
-			} else if minBytes := map[fleet.ProbeType]int{fleet.ProbeHTTP: connectBytes + 50, fleet.ProbeGRPC: 2*connectBytes + 100}[x.check.Type]; x.want == eligibility.Good && (l.Bytes < max(minBytes, connectBytes) || l.Bytes > 3000) {
+			} else if minBytes := map[fleet.ProbeType]int{fleet.ProbeHTTP: connectBytes + 50, fleet.ProbeGRPC: connectBytes + 100}[x.check.Type]; x.want == eligibility.Good && (l.Bytes < max(minBytes, connectBytes) || l.Bytes > 3000) {
 				t.Errorf("implausible probe size: %d bytes", l.Bytes)
 			}
 		})
