@@ -79,7 +79,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if resp.Msg.GetUnchanged() && !resp.Msg.GetInProgress() {
 		return c.printUnchanged(cl, op, resp.Msg)
 	}
-	if attempt := readyTimeout(req); !cmd.NoWait && cmd.Wait < attempt {
+	if attempt := readyTimeout(req.GetTemplate()); !cmd.NoWait && cmd.Wait != 0 && cmd.Wait < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
 			shortDuration(cmd.Wait), shortDuration(attempt))
 	}
@@ -107,8 +107,8 @@ func (cmd *deployCmd) prepareRequest(c *invocation, cl *client, base *fairleadv1
 	return req, c.uploadSource(cl, src)
 }
 
-func readyTimeout(req *fairleadv1.DeployRequest) time.Duration {
-	return service.Template{ReadyTimeout: req.GetTemplate().GetReadyTimeout().AsDuration()}.EffectiveReadyTimeout()
+func readyTimeout(t *fairleadv1.Template) time.Duration {
+	return servicepb.TemplateFromProto(t).EffectiveReadyTimeout()
 }
 
 // checkFlags validates the flags locally.

@@ -17,7 +17,7 @@ import (
 )
 
 type waitFlags struct {
-	Wait   time.Duration `name:"wait" default:"2m" placeholder:"D" help:"How long to wait for the operation to finish. It continues after a timeout. Default: ${default}."`
+	Wait   time.Duration `name:"wait" placeholder:"D" help:"How long to wait for the operation to finish. It continues after a timeout. Default: 2m, or longer if the service's ready timeout requires it."`
 	NoWait bool          `name:"no-wait" help:"Return without waiting for the operation to finish."`
 }
 
@@ -45,6 +45,9 @@ func (op operation) sagaKind() string {
 func (inv *invocation) waitFor(cl *client, op operation) error {
 	if op.wait.NoWait {
 		return inv.out.printAccepted(op)
+	}
+	if op.wait.Wait == 0 {
+		op.wait.Wait = inv.defaultWait(cl, op.service)
 	}
 	ctx, cancel := context.WithTimeout(inv.ctx, op.wait.Wait)
 	defer cancel()
@@ -82,6 +85,18 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w", op.wait.Wait, op.verb, connErr)}
 	}
 	return waitTimeoutError(op, p.currentStep)
+}
+
+// defaultWait returns how long to wait for an operation if --wait is not given.
+func (inv *invocation) defaultWait(cl *client, name string) time.Duration {
+	const minWait = 2 * time.Minute
+	ctx, cancel := context.WithTimeout(inv.ctx, 5*time.Second)
+	defer cancel()
+	resp, err := cl.GetService(ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
+	if err != nil {
+		return minWait // the watch reports any lasting error
+	}
+	return max(minWait, readyTimeout(resp.Msg.GetService().GetTemplate())+time.Minute)
 }
 
 // printAccepted confirms an operation submitted with --no-wait.

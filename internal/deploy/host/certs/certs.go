@@ -36,7 +36,7 @@ type Issuer struct {
 const (
 	firstIssueTimeout = 2 * time.Second // limits the delay to an instance's start
 	issueTimeout      = 10 * time.Second
-	verifyInterval = 5 * time.Minute // limits how long a damaged file goes unnoticed
+	verifyInterval    = 5 * time.Minute // limits how long a damaged file goes unnoticed
 )
 
 // Instance identifies a process on this host that needs a copy of its service's certificate.
@@ -62,7 +62,7 @@ type Manager struct {
 
 	// Refresh uses these to skip unchanged certificates, since verifying one is expensive.
 	verifiedUntil map[string]time.Time // by service
-	verifiedWith []byte // the trusted CA bundle
+	verifiedWith  []byte               // the trusted CA bundle
 }
 
 func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
