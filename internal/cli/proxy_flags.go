@@ -8,7 +8,7 @@ import (
 
 // proxyFlags configures how a gateway forwards requests. It converts to options.Proxy.
 type proxyFlags struct {
-	BodyTimeout    time.Duration  `name:"body-timeout" placeholder:"20s" default:"20s" help:"How long a client may pause while it sends a request body or reads a response. After this long, an upload must also average 500 bytes per second. Default: ${default}."`
+	BodyTimeout    time.Duration  `name:"body-timeout" placeholder:"20s" default:"20s" help:"Maximum pause in a request body. After this long, the body must also average 500 bytes per second. Slower requests get a 408 unless the response has started. Default: ${default}."`
 	TrustedProxies []netip.Prefix `name:"trusted-proxy" placeholder:"CIDR" help:"Networks of the proxies in front of the gateway, such as 10.0.0.0/8. Forwarding headers from other peers are replaced."`
 	MaxUpgrades    int            `name:"max-upgrades" placeholder:"N" default:"1000" help:"Maximum number of WebSockets and other upgraded connections to each instance. Default: ${default}."`
 	AccessLog      string         `name:"access-log" placeholder:"FILE" help:"Append one JSON line per request to FILE, or to standard output if FILE is -."`

@@ -82,6 +82,9 @@ type Config struct {
 	BodyTimeout time.Duration
 	// TrustedProxies lists the networks whose forwarding headers are accepted.
 	TrustedProxies []netip.Prefix
+	// MaxUpgrades limits the upgraded connections, such as WebSockets, to each instance. The default
+	// is 1000.
+	MaxUpgrades int
 	// AbandonedAfter is how long an instance may keep clients waiting without sending any data. After
 	// that, each request that a client abandons counts as an instance failure. The default is 5s.
 	AbandonedAfter time.Duration
@@ -114,6 +117,9 @@ func (c *Config) validateAndSetDefaults() error {
 	if c.AbandonedAfter <= 0 {
 		c.AbandonedAfter = DefaultAbandonedAfter
 	}
+	if c.MaxUpgrades <= 0 {
+		c.MaxUpgrades = DefaultMaxUpgrades
+	}
 	if c.BodyTimeout <= 0 {
 		c.BodyTimeout = DefaultBodyTimeout
 	}
@@ -123,23 +129,24 @@ func (c *Config) validateAndSetDefaults() error {
 // DefaultBodyTimeout is the default for [Config.BodyTimeout].
 const DefaultBodyTimeout = 20 * time.Second
 
-// Proxy limits. Sizes are in bytes.
+// DefaultMaxUpgrades is the default for [Config.MaxUpgrades].
+const DefaultMaxUpgrades = 1000
+
+// Limits for each request.
 const (
-	minBodyRate         = 500      // request body bytes per second
-	maxHeaderBytes      = 64 << 10 // request header, or response trailers
-	maxResponseHeader   = 256 << 10
-	maxBufferedBody     = 64 << 10 // request body buffered for retries
-	copyBufferSize      = 32 << 10
-	maxRetries          = 2               // excluding attempts that sent nothing
-	maxUnsentAttempts   = 64              // attempts per request that sent nothing
-	max1xxResponses     = 32              // 1xx responses per attempt
-	maxIdleConns        = 256             // per instance
-	upstreamIdleTimeout = 4 * time.Second // below the 5 s idle timeout of common servers
-	headerTimeout       = 10 * time.Second
-	clientIdleTimeout   = 2 * time.Minute
-	continueWait        = time.Second           // for 100 Continue, before sending the body anyway
-	halfCloseTimeout    = 10 * time.Second      // how long a tunnel may stay half-closed
-	scanInterval        = 50 * time.Millisecond // between scans for long-running requests
-	lingerTimeout       = 5 * time.Second       // for discarding a client's input before closing
-	disconnectInterval  = time.Second           // between disconnect checks while a body is unread
+	maxHeaderBytes    = 64 << 10
+	copyBufferSize    = 32 << 10 // bytes
+	max1xxResponses   = 32
+	maxRetries        = 2  // excluding attempts that sent nothing
+	maxUnsentAttempts = 64 // high, because many instances can exit at once
+	maxCrashes        = 2  // instances that may fail while processing the request
+)
+
+const (
+	headerTimeout        = 10 * time.Second
+	clientIdleTimeout    = 2 * time.Minute
+	halfCloseTimeout     = 10 * time.Second // how long a tunnel may stay half-closed
+	lingerTimeout        = 5 * time.Second  // for discarding a client's input before closing
+	disconnectInterval   = time.Second      // between checks of a client's socket
+	metricsPruneInterval = 15 * time.Second
 )

@@ -1,13 +1,10 @@
 package gateway_test
 
 import (
-	"bufio"
-	"bytes"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"runtime"
 	"testing"
 	"time"
 )
@@ -49,17 +46,6 @@ func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
 	}
 }
 
-func TestClientDisconnect_CancelsSlowRequest(t *testing.T) {
-	r := newFixture(t)
-	g := &cancelRecorder{in: make(chan string), canceled: make(chan string)}
-	r.serve("hello", 1, g)
-	c := r.dial("GET /slow HTTP/1.1\r\nHost: hello.localhost\r\n\r\n")
-	<-g.in
-	until(t, "the gateway watches the connection", isWatchingClient)
-	c.Close()
-	<-g.canceled
-}
-
 // With pipelining, net/http starts its own background read for the second request.
 func TestClientDisconnect_CancelsPipelinedRequest(t *testing.T) {
 	r := newFixture(t)
@@ -69,35 +55,6 @@ func TestClientDisconnect_CancelsPipelinedRequest(t *testing.T) {
 	<-g.in
 	c.Close()
 	<-g.canceled
-}
-
-// Each slow request starts a disconnect watcher, which must stop before the next request.
-func TestKeepAlive_SurvivesSlowRequests(t *testing.T) {
-	r := newFixture(t)
-	g := newGate()
-	r.serve("hello", 1, g)
-	c := r.dial("")
-	br := bufio.NewReader(c)
-	for i := range 5 {
-		fmt.Fprintf(c, "GET /%d HTTP/1.1\r\nHost: hello.localhost\r\n\r\n", i)
-		<-g.in
-		until(t, "the gateway watches the connection", isWatchingClient)
-		g.open <- struct{}{}
-		resp, err := http.ReadResponse(br, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		b, err := io.ReadAll(resp.Body)
-		if err != nil || string(b) != "ok" {
-			t.Fatalf("response = %q, %v", b, err)
-		}
-	}
-}
-
-// isWatchingClient reports whether a goroutine is watching for a client disconnect.
-func isWatchingClient() bool {
-	all := make([]byte, 1<<20)
-	return bytes.Contains(all[:runtime.Stack(all, true)], []byte(".(*downstreamConn).peek"))
 }
 
 // dial connects to the gateway and writes text verbatim.

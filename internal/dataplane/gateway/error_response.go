@@ -1,13 +1,18 @@
 package gateway
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
-	"strconv"
 	"strings"
-	"time"
+	"unicode"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upload"
 )
 
 // statusClientClosed is the status in metrics and logs for a client that disconnected.
@@ -19,48 +24,98 @@ const errorHeader = "Fairlead-Error"
 // maxListedHosts limits the host names listed in a 404 response.
 const maxListedHosts = 20
 
-// fail sends a one-line plain text error, or aborts the connection if the response has already
-// started. The text can name services and instances and quote their output, so only local clients
-// receive it.
+// fail sends a one-line error as plain text or as a gRPC status. It aborts any other response that
+// has already started. The text can name services and instances and quote their output, so only
+// local clients receive it.
 func (x *exchange) fail(status int, code, text string) {
-	x.status = status
-	if x.sentHeader {
-		panic(http.ErrAbortHandler)
+	x.result.errorCode = code
+	if x.info.grpc {
+		x.result.grpcCode = grpcCodeFor(status)
 	}
 	if !x.isLocalClient() {
-		x.g.log.Debug("request failed", "id", x.id, "status", status, "code", code, "detail", text)
+		x.g.log.Debug("request failed", "id", x.info.id[0], "status", status, "code", code, "detail", text)
 		if status == http.StatusNotFound {
-			code, x.id = "unknown-host", "" // do not reveal that a deleted service existed
+			code = "unknown-host" // do not reveal that a deleted service existed
 		}
 		text = http.StatusText(status) + " (" + code + ")"
 	}
-	text = strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f {
+	switch {
+	case x.result.status == 0:
+		x.writeError(status, code, text)
+	case x.info.grpc:
+		headers.SetGRPCStatus(x.w.Header(), http.TrailerPrefix, x.result.grpcCode, text)
+	default:
+		x.abort()
+	}
+}
+
+func (x *exchange) writeError(status int, code, text string) {
+	x.result.status = status
+	h := x.finalHeader()
+	h.Set(errorHeader, code)
+	if status != http.StatusNotFound {
+		h["X-Request-Id"] = x.info.id
+	}
+	if x.info.grpc { // a trailers-only response
+		h.Set("Content-Type", "application/grpc")
+		headers.SetGRPCStatus(h, "", x.result.grpcCode, text)
+		x.w.WriteHeader(http.StatusOK)
+		return
+	}
+	http.Error(x.w, strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
 			return ' '
 		}
 		return r
-	}, text) + "\n"
-	h := x.w.Header()
-	if x.id != "" {
-		h["X-Request-Id"] = []string{x.id}
+	}, text), status)
+}
+
+// grpcCodeFor returns the gRPC status for the HTTP status of one of the gateway's own errors.
+func grpcCodeFor(status int) codes.Code {
+	switch status {
+	case http.StatusNotFound, http.StatusNotImplemented:
+		return codes.Unimplemented
+	case http.StatusRequestTimeout, http.StatusGatewayTimeout:
+		return codes.DeadlineExceeded
+	case http.StatusBadGateway, http.StatusServiceUnavailable:
+		return codes.Unavailable
 	}
-	h[errorHeader] = []string{code}
-	h.Set("Content-Type", "text/plain; charset=utf-8")
-	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("Content-Length", strconv.Itoa(len(text)))
-	x.w.WriteHeader(status)
-	if x.r.Method != http.MethodHead {
-		// A write error means that the client has disconnected.
-		_, _ = x.w.Write([]byte(text))
+	return codes.Internal
+}
+
+// failCanceled ends a request that was canceled because of the client.
+func (x *exchange) failCanceled(cause error) {
+	switch {
+	case errors.Is(cause, uploadTimeout):
+		x.fail(http.StatusRequestTimeout, "slow-body",
+			fmt.Sprintf("request body stalled or arrived at less than %d bytes per second", upload.MinRate))
+	case errors.Is(cause, errBadBody):
+		x.fail(http.StatusBadRequest, "bad-request", cause.Error())
+	case errors.Is(cause, callTimeout):
+		x.fail(http.StatusGatewayTimeout, "deadline", x.describeTarget()+": the call's deadline has passed")
+	default:
+		x.result.errorCode, x.result.grpcCode = "client-closed", codes.Canceled
+		if errors.Is(cause, downloadTimeout) {
+			x.result.errorCode = "slow-reader"
+		}
+		x.result.status = cmp.Or(x.result.status, statusClientClosed)
+		x.abort()
+	}
+}
+
+// abort makes the response end in a way that the client cannot mistake for success.
+func (x *exchange) abort() {
+	x.result.aborted = true
+	x.interim.close()
+	if c, ok := http1Conn(x.r); ok && !x.r.ProtoAtLeast(1, 1) {
+		_ = c.SetLinger(0) // in HTTP/1.0, an orderly close marks the end of the body
 	}
 }
 
 // isLocalClient reports whether the request came to a loopback listener and not through a proxy.
 func (x *exchange) isLocalClient() bool {
-	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via"} {
-		if len(x.r.Header[name]) > 0 {
-			return false
-		}
+	if x.info.proxied {
+		return false
 	}
 	addr, ok := x.g.PublicAddr().(*net.TCPAddr)
 	return ok && addr.IP.IsLoopback()
@@ -85,18 +140,4 @@ func unknownHostMessage(ix *hostIndex, r *http.Request) string {
 		at = a.String()
 	}
 	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.names[0], at)
-}
-
-func (x *exchange) accessLogAttrs(elapsed time.Duration) []slog.Attr {
-	a := []slog.Attr{
-		slog.String("method", x.r.Method), slog.String("host", x.r.Host), slog.String("path", x.r.URL.Path),
-		slog.Int("status", x.status), slog.Duration("duration", elapsed), slog.String("id", x.id),
-	}
-	if x.svc != nil {
-		a = append(a, slog.String("service", x.svc.name), slog.String("group", x.group))
-	}
-	if in := x.entry.inst; in != nil {
-		a = append(a, slog.String("instance", in.ID), slog.String("revision", in.Revision), slog.String("table", x.entry.rules.VersionText))
-	}
-	return a
 }

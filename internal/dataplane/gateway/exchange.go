@@ -2,90 +2,69 @@ package gateway
 
 import (
 	"context"
-	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
-// exchange is the state of one client request across all its attempts. Exchanges are pooled.
+// exchange is the state of one client request across all its attempts.
 type exchange struct {
-	g              *Gateway
-	w              http.ResponseWriter
-	r              *http.Request
-	client         *downstreamConn
-	canceler       *canceler
-	svc            *service
-	group          string // name of the chosen request group
-	entry          queueEntry
-	start          time.Time
-	deadline       time.Time // for the first response byte
-	id             string    // X-Request-Id
-	upgrade        string    // requested protocols, if any
-	body           requestBody
-	sent1xx        bool // the client was sent an informational response
-	sentHeader     bool // the client was sent the final response's header
-	unroutable     bool // no route or instance was available
-	status         int
-	retries        int
-	unsentAttempts int // attempts that failed before sending any bytes
-	// The fields below are reused across requests. A streamed body does not use pooledCanceler.
-	pooledCanceler *canceler
-	queueTimer     *time.Timer // created on first use
+	g        *Gateway
+	w        http.ResponseWriter
+	r        *http.Request
+	ctx      context.Context // canceled by watchdog, or when the client disconnects
+	info     requestInfo
+	svc      *service
+	group    string // name of the chosen request group
+	entry    queueEntry
+	start    time.Time
+	deadline time.Time // for the first response byte
+	watchdog watchdog
+	body     requestBody
+	interim  interimWriter
+	failures failureCounts
+	result   result
 }
 
-// exchangePool recycles per-request state to avoid allocations.
-var exchangePool = sync.Pool{New: func() any {
-	x := &exchange{pooledCanceler: newCanceler()}
-	x.entry.ready = make(chan struct{}, 1)
-	x.entry.UserData = &x.entry // leads from the embedded dispatch.Request back to its entry
-	return x
-}}
-
-func (x *exchange) reset() {
-	ready := x.entry.ready
-	x.body.releaseBuffer()
-	x.pooledCanceler.reset()
-	*x = exchange{pooledCanceler: x.pooledCanceler, queueTimer: x.queueTimer}
-	x.entry.ready = ready
-	x.entry.UserData = &x.entry
+// result is how a request ended.
+type result struct {
+	status     int // zero until the final response's header is written
+	grpcCode   codes.Code
+	bytes      int64  // of the instance's response body
+	errorCode  string // set if the gateway failed the request
+	unroutable bool   // no route or instance was available
+	aborted    bool   // the response is incomplete
 }
 
 // ServeHTTP proxies one request.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.inflight.Add(1)
 	defer g.inflight.Done()
-	c := downstreamOf(r)
-	if c.unreadBody.Load() {
+	x := &exchange{g: g, w: w, r: r, start: time.Now()}
+	x.body.x, x.interim.x, x.entry.UserData = x, x, &x.entry
+	x.info = inspectRequest(r, x.start)
+	x.ctx = x.watchdog.start(w, r, x.start)
+	defer x.finish()
+	if x.serve(); x.result.aborted {
 		panic(http.ErrAbortHandler)
 	}
-	x := exchangePool.Get().(*exchange)
-	x.g, x.w, x.r, x.client, x.canceler, x.start = g, w, r, c, x.pooledCanceler, time.Now()
-	defer x.finish()
-	x.serve()
 }
 
-// finish records the request and returns x to the pool. It also runs during an abort panic, which it
-// does not recover.
+// finish stops all background work for the request, and records it.
 func (x *exchange) finish() {
-	x.body.stop(x)
-	x.stopDisconnectDetection()
+	x.body.stop()
+	x.watchdog.stop()
 	elapsed := time.Since(x.start)
+	if x.r.ProtoMajor == 1 && !x.result.aborted { // limits the flush that follows the handler
+		_ = http.NewResponseController(x.w).SetWriteDeadline(x.start.Add(elapsed + clientIdleTimeout))
+	}
 	x.g.metrics.recordRequest(x, elapsed)
 	if l := x.g.cfg.AccessLog; l != nil {
-		l.LogAttrs(context.Background(), 0, "request", x.accessLogAttrs(elapsed)...)
-	}
-	x.reset()
-	exchangePool.Put(x)
-}
-
-func (x *exchange) stopDisconnectDetection() {
-	if !x.client.finishRequest() {
-		x.pooledCanceler = newCanceler()
+		x.logAccess(l, elapsed)
 	}
 }
 
@@ -93,7 +72,7 @@ func (x *exchange) stopDisconnectDetection() {
 func (x *exchange) serve() {
 	ix := x.g.router.index.Load()
 	if ix == nil {
-		x.unroutable = true
+		x.result.unroutable = true
 		x.fail(http.StatusServiceUnavailable, "no-table", "the gateway has no route table: none was received from the control plane and no cached copy could be read")
 		return
 	}
@@ -107,11 +86,8 @@ func (x *exchange) serve() {
 	if !x.prepareRequest() {
 		return
 	}
-	if x.body.src == nil {
-		x.client.startRequest(x.r, x.pooledCanceler, x.start)
-	}
 	arrived := x.start
-	if x.body.size > 0 {
+	if x.body.buffered != nil {
 		arrived = time.Now() // upload time does not count towards the deadline
 	}
 	x.deadline = arrived.Add(x.svc.firstByteTimeout())
@@ -121,7 +97,6 @@ func (x *exchange) serve() {
 		if !x.runAttempt() {
 			return
 		}
-		x.retries++
 		x.g.metrics.retries.Inc()
 	}
 }
@@ -163,17 +138,11 @@ func (x *exchange) chooseQueue() *groupQueue {
 	x.svc = svc
 	i := svc.chooser.Choose(x.entry.Tag, rand.Uint32())
 	if i < 0 {
-		x.unroutable = true
+		x.result.unroutable = true
 		x.fail(http.StatusServiceUnavailable, "no-traffic", "service "+svc.name+" does not route traffic to any revision")
 		return nil
 	}
 	x.group = svc.splits[i].Group
-	if v := svc.queues[i].view.Load(); v != nil && v.Protocol != "" && v.Protocol != view.HTTP {
-		x.fail(http.StatusNotImplemented, "unsupported-protocol", fmt.Sprintf(
-			"service %s uses protocol %s, but the gateway supports only http; run `fairlead resolve %[1]s` to list its endpoints",
-			svc.name, v.Protocol))
-		return nil
-	}
 	return svc.queues[i]
 }
 
@@ -181,7 +150,7 @@ func (x *exchange) chooseQueue() *groupQueue {
 // the request is canceled first.
 func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	t := &x.entry
-	timer := x.resetQueueTimer(time.Until(x.deadline))
+	timer := time.NewTimer(time.Until(x.deadline))
 	defer timer.Stop()
 	for {
 		select {
@@ -194,21 +163,12 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 			if time.Now().Before(x.deadline) { // not yet expired by the queue's clock
 				timer.Reset(time.Millisecond)
 			}
-		case <-x.canceler.done:
+		case <-x.ctx.Done():
 			x.leaveQueue(gq)
-			x.handleCanceled()
+			x.failCanceled(context.Cause(x.ctx))
 			return false
 		}
 	}
-}
-
-func (x *exchange) resetQueueTimer(d time.Duration) *time.Timer {
-	if x.queueTimer == nil {
-		x.queueTimer = time.NewTimer(d)
-	} else {
-		x.queueTimer.Reset(d)
-	}
-	return x.queueTimer
 }
 
 // leaveQueue dequeues a canceled request and frees any credit that it was just given.
@@ -222,31 +182,14 @@ func (x *exchange) leaveQueue(gq *groupQueue) {
 	}
 }
 
-// handleCanceled ends a canceled request. If the cause was a slow or malformed body, it sends an
-// error response. If the client disconnected, it panics with http.ErrAbortHandler.
-func (x *exchange) handleCanceled() {
-	if x.body.timedOut() {
-		x.w.Header().Set("Connection", "close")
-		x.fail(http.StatusRequestTimeout, "slow-body", fmt.Sprintf("request body stalled for %s or arrived at less than %d bytes per second", x.g.cfg.BodyTimeout, minBodyRate))
-		return
-	}
-	if err := x.body.readError(); err != nil {
-		x.w.Header().Set("Connection", "close")
-		x.fail(http.StatusBadRequest, "bad-request", "cannot read request body: "+err.Error())
-		return
-	}
-	x.status = statusClientClosed
-	panic(http.ErrAbortHandler)
-}
-
 func (x *exchange) respondQueueFullOrTimeout(reason dispatch.Reason) {
-	x.unroutable = true
+	x.result.unroutable = true
 	if reason == dispatch.NoInstances {
 		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")
 		return
 	}
 	if reason == dispatch.Full {
-		x.w.Header().Set("Retry-After", "1")
+		x.finalHeader().Set("Retry-After", "1")
 		x.fail(http.StatusServiceUnavailable, "full", x.describeTarget()+": the request queue is full; retry in 1s")
 		return
 	}

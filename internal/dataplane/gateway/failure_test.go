@@ -11,7 +11,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -100,7 +102,7 @@ func TestRetry_AllMethodsIfServiceIsIdempotent(t *testing.T) {
 	}
 }
 
-func TestRetry_AtMostTwice(t *testing.T) {
+func TestRetry_CrashesAtMostTwoInstances(t *testing.T) {
 	r := newFixture(t)
 	var seen atomic.Int32
 	h := r.host("h1")
@@ -111,7 +113,7 @@ func TestRetry_AtMostTwice(t *testing.T) {
 	h.synced()
 	resp, body := r.get("hello.localhost", "/")
 	wantResponse(t, resp, body, 502, "instance-failed", "earlier attempts also failed")
-	if n := seen.Load(); n != 3 {
+	if n := seen.Load(); n != 2 {
 		t.Errorf("the request was sent %d times", n)
 	}
 }
@@ -237,6 +239,7 @@ func TestPool_ReusesConnections(t *testing.T) {
 			}
 		}
 	})
+	start := time.Now()
 	for _, c := range []struct{ method, path, body string }{
 		{"GET", "/", ""},
 		{"HEAD", "/", ""},
@@ -249,11 +252,12 @@ func TestPool_ReusesConnections(t *testing.T) {
 		{"GET", "/chunked", ""},
 	} {
 		resp, _ := r.do(r.request(c.method, "hello.localhost", c.path, strings.NewReader(c.body)))
+		r.awaitPermits(0)
 		if resp.StatusCode >= 400 {
 			t.Errorf("%s %s: response = %d", c.method, c.path, resp.StatusCode)
 		}
 	}
-	if n := conns.Load(); n != 1 {
+	if n := conns.Load(); n != 1 && time.Since(start) < upstream.MaxIdle {
 		t.Errorf("%d connections were made, want one", n)
 	}
 }
@@ -265,7 +269,7 @@ func TestResponse_MalformedReturns502(t *testing.T) {
 		"a bad length":          "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
 		"an unknown coding":     "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
 		"oversized header":      "HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", 300_000) + "\r\n\r\n",
-		"oversized status line": "HTTP/1.1 200 " + strings.Repeat("x", 10_000) + "\r\n\r\n",
+		"oversized status line": "HTTP/1.1 200 " + strings.Repeat("x", 300_000) + "\r\n\r\n",
 		"unsolicited upgrade":   "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -380,7 +384,7 @@ func TestRequest_HeaderSizeIsLimited(t *testing.T) {
 }
 
 func TestProxy_DropsHopByHopHeaders(t *testing.T) {
-	r := newFixture(t)
+	r := newFixture(t, trustLoopback)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		heads <- q.Header.Clone()

@@ -13,7 +13,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-type instance struct{ ID, Service, Revision, RevisionUID, Group, Address, Slot string }
+type instance struct{ ID, Service, Revision, RevisionUID, Group, Address, Slot, Protocol string }
 
 // fakeHost is the host side of a real credit stream. It tracks the credits that it grants.
 type fakeHost struct {
@@ -145,7 +145,8 @@ func (h *fakeHost) offer(in instance, grant int) {
 	h.mu.Unlock()
 	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
 		Instance: in.ID, Service: in.Service, Revision: in.Revision, RevisionUid: in.RevisionUID, Group: in.Group, Address: in.Address, Grant: int32(grant),
-		Slot: in.Slot,
+		Protocol: in.Protocol,
+		Slot:     in.Slot,
 	}}})
 }
 

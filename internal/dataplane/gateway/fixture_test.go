@@ -223,6 +223,23 @@ func (r *fixture) get(host, path string) (*http.Response, string) {
 	return r.do(r.request("GET", host, path, nil))
 }
 
+// open sends a GET request to service hello, and does not read the response body.
+func (r *fixture) open(path string) *http.Response {
+	r.t.Helper()
+	resp, err := r.client.Do(r.request("GET", "hello.localhost", path, nil))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Cleanup(func() { resp.Body.Close() })
+	return resp
+}
+
+// awaitMetric waits until the matching series add up to want.
+func (r *fixture) awaitMetric(want float64, name string, labels ...string) {
+	r.t.Helper()
+	until(r.t, fmt.Sprint(name, labels, " = ", want), func() bool { return r.metric(name, labels...) == want })
+}
+
 // metric returns the sum of the matching series, or zero if there are none.
 func (r *fixture) metric(name string, labels ...string) float64 {
 	r.t.Helper()

@@ -1,8 +1,6 @@
 package gateway
 
 import (
-	"bufio"
-	"bytes"
 	"log/slog"
 	"strings"
 	"testing"
@@ -31,26 +29,6 @@ func FuzzCleanHost(f *testing.F) {
 	})
 }
 
-func FuzzReadHead(f *testing.F) {
-	f.Add([]byte("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"))
-	f.Add([]byte("HTTP/1.0 304 \r\nTransfer-Encoding: chunked\r\n\r\n"))
-	f.Add([]byte("HTTP/1.1 103 Hints\nLink: a\n b\n\n"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		c := &upstreamConn{readLimit: -1, br: bufio.NewReader(bytes.NewReader(b))}
-		c.text.R = c.br
-		h, err := c.readHead()
-		if err != nil {
-			return
-		}
-		if h.status < 100 || h.status > 999 {
-			t.Errorf("status %d", h.status)
-		}
-		if fr, err := h.framing("GET"); err == nil && fr.chunked && h.header.Get("Content-Length") != "" {
-			t.Error("chunked response kept its Content-Length")
-		}
-	})
-}
-
 // No sequence of host messages may corrupt the credit accounting.
 func FuzzCreditMessages(f *testing.F) {
 	add := func(ms ...*pb.ExchangeRequest) {
@@ -72,7 +50,7 @@ func FuzzCreditMessages(f *testing.F) {
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: "a"}}}, offer)
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRequestRouter(newMetrics().forService, nil, "")}
+		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRequestRouter(nil, "")}
 		g.router.applyTable(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
 			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))

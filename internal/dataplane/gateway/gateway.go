@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,6 +16,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -29,7 +29,6 @@ type Gateway struct {
 	metrics      *metrics
 	dirLock      *os.File
 	public       *listener.Set
-	clients      *downstreamListener
 	hostListener net.Listener
 	httpServer   *http.Server
 	grpc         *grpc.Server
@@ -37,8 +36,8 @@ type Gateway struct {
 	inflight sync.WaitGroup // requests
 	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
 	stopping chan struct{}
-	aborting atomic.Bool // the drain timeout has expired
-	tunnels  tunnelSet
+	aborted  context.Context // done once the drain timeout has expired
+	abort    context.CancelFunc
 }
 
 // New locks the data directory and opens the listeners, but does not start serving.
@@ -49,7 +48,7 @@ func New(cfg Config) (*Gateway, error) {
 	m := newMetrics()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
-		metrics: m, router: newRequestRouter(m.forService, cfg.Views, cfg.Zone), stopping: make(chan struct{}),
+		metrics: m, router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 	}
 	if cfg.Metrics != nil {
 		if err := m.register(cfg.Metrics, g.router); err != nil {
@@ -66,7 +65,7 @@ func New(cfg Config) (*Gateway, error) {
 	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
 		return nil, errors.Join(err, g.public.Close(), g.dirLock.Close())
 	}
-	g.clients = newDownstreamListener(nil)
+	g.aborted, g.abort = context.WithCancel(context.Background())
 	g.httpServer, g.grpc = g.newHTTPServer(), g.newCreditGRPCServer()
 	return g, nil
 }
@@ -100,15 +99,25 @@ func (g *Gateway) Close() error {
 }
 
 func (g *Gateway) newHTTPServer() *http.Server {
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	protocols.SetHTTP2(true)
+	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
+		Protocols:                    &protocols,
 		Handler:                      g,
 		ReadHeaderTimeout:            headerTimeout,
 		IdleTimeout:                  clientIdleTimeout,
 		MaxHeaderBytes:               maxHeaderBytes,
 		DisableGeneralOptionsHandler: true,
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
-		ConnContext:                  withDownstream,
-		ConnState:                    closeIfBodyUnread,
+		ConnContext:                  withClientConn,
+		HTTP2: &http.HTTP2Config{
+			// A few queued uploads must not use up the window of the whole connection.
+			MaxReceiveBufferPerConnection: 4<<20 - 1,
+			MaxReceiveBufferPerStream:     512 << 10,
+			WriteByteTimeout:              routetable.DefaultFirstByteTimeout,
+		},
 	}
 }
 
@@ -139,7 +148,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	failed := make(chan error, 2)
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := g.public.Serve(g.httpServer, g.trackClients); !errors.Is(err, http.ErrServerClosed) {
+		if err := g.public.Serve(g.httpServer, g.wrapClientListener); !errors.Is(err, http.ErrServerClosed) {
 			failed <- fmt.Errorf("cannot serve requests: %w", err)
 		}
 	})
@@ -150,7 +159,6 @@ func (g *Gateway) Run(ctx context.Context) error {
 	})
 	background, stopBackground := context.WithCancel(context.Background())
 	serving.Go(func() { g.runMaintenance(background) })
-	serving.Go(func() { g.clients.scan(background) })
 	var err error
 	select {
 	case err = <-failed:
@@ -168,17 +176,14 @@ func (g *Gateway) drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Drain)
 	defer cancel()
 	if err := g.httpServer.Shutdown(ctx); err != nil {
-		g.aborting.Store(true)
+		g.abort()
 		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
-		g.clients.stopLingering()
 		if err := g.httpServer.Close(); err != nil {
 			g.log.Debug("cannot close the listener", "error", err)
 		}
 	}
-	g.tunnels.shutdown(ctx)
+	defer context.AfterFunc(ctx, g.abort)() // Shutdown does not wait for tunnels
 	g.inflight.Wait()
-	defer context.AfterFunc(ctx, g.clients.stopLingering)()
-	g.clients.lingerWG.Wait()
 	if g.cfg.OnDrained != nil {
 		g.cfg.OnDrained()
 	}
@@ -191,10 +196,14 @@ func (g *Gateway) drain() {
 func (g *Gateway) runMaintenance(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+	prune := time.NewTicker(metricsPruneInterval)
+	defer prune.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-prune.C:
+			g.pruneMetrics()
 		case <-tick.C:
 			g.router.closeIdleConns()
 			g.router.maintainViewBackends()

@@ -9,6 +9,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // host is the gateway's state for one host. Its instances and credits outlive a disconnection.
@@ -122,10 +124,11 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	defer rt.mu.Unlock()
 	b := rt.backends[o.GetInstance()]
 	if b == nil {
-		b = &backend{queue: rt.ensureQueueLocked(key), pool: newConnPool(o.GetAddress()), host: h}
+		b = &backend{queue: rt.ensureQueueLocked(key), pool: upstream.NewPool(o.GetAddress()), host: h}
+		b.protocol = view.Protocol(o.GetProtocol())
 		rt.backends[o.GetInstance()] = b
 	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
-		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.address != o.GetAddress() {
+		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.Address() != o.GetAddress() {
 		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, service, group, revision or address", o.GetInstance(), h.name)
 	}
 	b.queue.mu.Lock()
@@ -189,14 +192,14 @@ func (rt *requestRouter) removeInstance(h *host, id string) <-chan struct{} {
 	}
 	rt.forgetBackendLocked(b)
 	rt.mu.Unlock()
-	return b.pool.close()
+	return b.pool.Close()
 }
 
 // forgetBackendLocked removes an instance from the router and its queue, keeping its last outcomes.
 func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	id := b.inst.ID
 	delete(rt.backends, id)
-	if r := b.outcomes.flush(id); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
+	if r := b.flushOutcomes(); r != nil && len(rt.finalOutcomes) < maxInstancesPerBatch {
 		rt.finalOutcomes = append(rt.finalOutcomes, r)
 	}
 	b.queue.mu.Lock()
@@ -225,7 +228,7 @@ func (rt *requestRouter) closeIdleConns() {
 	backends := slices.Collect(maps.Values(rt.backends))
 	rt.mu.Unlock()
 	for _, b := range backends {
-		b.pool.closeIdle(upstreamIdleTimeout)
+		b.pool.CloseExpired()
 	}
 }
 
@@ -233,7 +236,7 @@ func (rt *requestRouter) closeUpstreamConns() {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	for _, b := range rt.backends {
-		<-b.pool.close()
+		<-b.pool.Close()
 	}
 }
 

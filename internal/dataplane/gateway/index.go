@@ -37,7 +37,6 @@ type service struct {
 	splits     []routetable.Split
 	queues     []*groupQueue // the request queue of each split
 	limits     routetable.Limits
-	counters   *statusCounters
 }
 
 func (s *service) firstByteTimeout() time.Duration {

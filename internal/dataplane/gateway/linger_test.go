@@ -37,25 +37,6 @@ func TestLinger_SendingClientGetsOneResponse(t *testing.T) {
 	}
 }
 
-func TestLinger_SendingClientGetsParseError(t *testing.T) {
-	for name, head := range map[string]string{
-		"malformed":        "POST / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n",
-		"unknown encoding": "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip\r\n\r\n",
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := newFixture(t)
-			c := r.dial(head)
-			if _, err := bufio.NewReader(io.LimitReader(c, 1)).Peek(1); err != nil { // wait for the response
-				t.Fatal(err)
-			}
-			r.sendFiller(c, 16<<20)
-			if _, err := io.ReadAll(c); err != nil {
-				t.Errorf("truncated response: %v", err)
-			}
-		})
-	}
-}
-
 // A close-delimited body would look complete after a graceful close.
 func TestResponse_TruncatedHTTP10IsReset(t *testing.T) {
 	r := newFixture(t)

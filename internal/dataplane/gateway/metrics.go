@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -11,38 +10,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// metrics contains the gateway's Prometheus metrics. Per-service counters are resolved once per route
-// table rather than per request.
+// metrics contains the gateway's Prometheus metrics.
 type metrics struct {
-	requests        *prometheus.CounterVec // by service and status class
-	latency         prometheus.Histogram
+	byRevision      *requestMetrics
 	retries         prometheus.Counter
 	droppedOutcomes prometheus.Counter // per-instance outcome summaries that could not be sent
 	ejections       prometheus.Counter
 	unanswered      prometheus.Counter // requests abandoned at an unresponsive instance
-	noService       *statusCounters    // requests that match no service
 	totals          requestTotals
 
 	rejectedOffers *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
-
-	mu        sync.Mutex
-	byService map[string]*statusCounters // keyed by service name
 }
 
-// statusCounters counts one service's requests by HTTP status class, indexed by status/100.
-type statusCounters struct{ byClass [6]prometheus.Counter }
-
-var statusClasses = [6]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
-
 func newMetrics() *metrics {
-	m := &metrics{
-		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_requests_total", Help: "Completed requests, by service and HTTP status class.",
-		}, []string{"service", "code"}),
-		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "fairlead_gateway_request_seconds", Help: "Request duration in seconds, including time in the queue.",
-			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
-		}),
+	return &metrics{
+		byRevision: newRequestMetrics(),
 		retries: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
 		}),
@@ -58,57 +40,40 @@ func newMetrics() *metrics {
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
 		}, []string{"host"}),
-		byService: map[string]*statusCounters{},
 	}
-	m.noService = m.forService("")
-	return m
-}
-
-// forService returns a service's counters. The empty name counts requests that match no service.
-func (m *metrics) forService(service string) *statusCounters {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if k := m.byService[service]; k != nil {
-		return k
-	}
-	k := &statusCounters{}
-	for i, class := range statusClasses {
-		k.byClass[i] = m.requests.WithLabelValues(service, class)
-	}
-	m.byService[service] = k
-	return k
 }
 
 // requestTotals holds the counters that [Gateway.RequestTotals] returns.
 type requestTotals struct{ all, failed, unroutable atomic.Uint64 }
 
 // RequestTotals counts the requests since startup, except those for unknown host names. unroutable
-// counts those with no route or available instance. failed counts the other 5xx responses.
+// counts those with no route or available instance. failed counts the other server errors.
 func (g *Gateway) RequestTotals() (total, failed, unroutable uint64) {
 	c := &g.metrics.totals
 	return c.all.Load(), c.failed.Load(), c.unroutable.Load()
 }
 
 func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
-	if x.svc != nil || x.unroutable {
+	if x.svc != nil || x.result.unroutable {
 		m.totals.all.Add(1)
 		switch {
-		case x.unroutable:
+		case x.result.unroutable:
 			m.totals.unroutable.Add(1)
-		case x.status >= 500:
+		case x.result.failed():
 			m.totals.failed.Add(1)
 		}
 	}
-	k := m.noService
+	k := seriesKey{class: x.result.status / 100}
 	if x.svc != nil {
-		k = x.svc.counters
+		k.service = x.svc.name
 	}
-	class := x.status / 100
-	if class < 1 || class > 5 {
-		class = 0
+	if x.entry.inst != nil {
+		k.revision = x.entry.inst.Revision
 	}
-	k.byClass[class].Inc()
-	m.latency.Observe(elapsed.Seconds())
+	if x.info.grpc {
+		k.grpcCode = x.result.grpcCode.String()
+	}
+	m.byRevision.record(k, elapsed)
 }
 
 // newGauges reports queue sizes and the view and route table versions in use.
@@ -117,12 +82,14 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
+	upgrades := c.Desc("upgrades", "Open WebSockets and other upgraded connections.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	c.Scrape = func(out telemetry.Samples) {
 		for _, s := range rt.queueStats() {
 			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
 			out.Gauge(permits, float64(s.inFlight), s.service, s.group)
+			out.Gauge(upgrades, float64(s.upgrades), s.service, s.group)
 			out.Gauge(credits, float64(s.credits), s.service, s.group)
 		}
 		for _, s := range rt.currentViews() {
@@ -138,7 +105,10 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 }
 
 func (m *metrics) register(r prometheus.Registerer, rt *requestRouter) error {
-	for _, c := range []prometheus.Collector{m.requests, m.latency, m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt)} {
+	for _, c := range []prometheus.Collector{
+		m.byRevision.requests, m.byRevision.calls, m.byRevision.latency,
+		m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt),
+	} {
 		if err := r.Register(c); err != nil {
 			return err
 		}
@@ -150,6 +120,7 @@ func (m *metrics) register(r prometheus.Registerer, rt *requestRouter) error {
 type queueStats struct {
 	service, group             string
 	waiting, inFlight, credits int // requests queued, in flight, and allowed in flight
+	upgrades                   int
 }
 
 func (rt *requestRouter) queueStats() []queueStats {
@@ -161,6 +132,7 @@ func (rt *requestRouter) queueStats() []queueStats {
 		s := queueStats{service: k.Service, group: k.Group, waiting: gq.q.Waiting()}
 		for _, in := range gq.q.Instances() {
 			s.inFlight += in.InFlight()
+			s.upgrades += in.Upgrades()
 			s.credits += in.Credits()
 		}
 		gq.mu.Unlock()

@@ -7,52 +7,70 @@ import (
 	"syscall"
 	"time"
 
+	"google.golang.org/grpc/codes"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// outcomeCounters accumulates one instance's request results and bytes between flushes.
+// outcomeCounters accumulates one instance's request results between flushes.
 type outcomeCounters struct {
 	ok, failed, refused, unanswered atomic.Uint32
-	bytes                           atomic.Uint64
 	timing                          outcome.Recorder
 }
 
-// recordOutcome counts the attempt as a success or failure of its instance. Errors that are not the
-// instance's fault, such as the gateway running out of file descriptors, count as neither.
-func (a *attempt) recordOutcome(err error) {
+// recordResponse counts a complete response as a success or failure of the instance. The gRPC
+// statuses count as they do in package grpcresolver.
+func (a *attempt) recordResponse() {
 	s := &a.backend.outcomes
-	if a.conn != nil {
-		s.bytes.Add(uint64(a.conn.written.Load() + a.conn.received.Load()))
-	}
-	switch {
-	case a.exchange.canceler.isCanceled():
-		if a.abandonedDuringStall(time.Now()) {
-			a.exchange.g.metrics.unanswered.Inc()
-			s.unanswered.Add(1)
-			s.failed.Add(1)
-		}
-	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
-	case err == nil && a.head.status < http.StatusInternalServerError:
+	switch r := &a.exchange.result; {
+	case r.failed():
+		s.failed.Add(1)
+	case r.grpcCode != codes.Canceled:
 		s.ok.Add(1)
 		s.timing.Record(a.latency, 0)
-	case a.conn == nil && errors.Is(err, syscall.ECONNREFUSED):
-		s.refused.Add(1)
-		s.failed.Add(1)
-	default:
-		s.failed.Add(1)
 	}
 }
 
-// flush returns the counts as a report on instance id, or nil if there are none, and resets them.
-func (c *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
+// failed reports whether the result is a server error.
+func (r *result) failed() bool {
+	switch r.grpcCode {
+	case codes.Unavailable, codes.Internal, codes.Unknown, codes.DataLoss, codes.DeadlineExceeded:
+		return true
+	}
+	return r.status >= http.StatusInternalServerError
+}
+
+// recordFailure counts an error against the instance, unless the gateway ran out of resources.
+func (a *attempt) recordFailure(err error) {
+	if errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return
+	}
+	if a.refused {
+		a.backend.outcomes.refused.Add(1)
+	}
+	a.backend.outcomes.failed.Add(1)
+}
+
+// recordAbandoned counts a request that the client gave up on, but only if the instance is stalled.
+func (a *attempt) recordAbandoned() {
+	if a.abandonedDuringStall(time.Now()) {
+		a.exchange.g.metrics.unanswered.Inc()
+		a.backend.outcomes.unanswered.Add(1)
+		a.backend.outcomes.failed.Add(1)
+	}
+}
+
+// flushOutcomes returns the instance's counts, or nil if there are none, and resets them.
+func (b *backend) flushOutcomes() *pb.InstanceOutcomes {
+	c, id := &b.outcomes, b.inst.ID
 	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
 	r := &pb.InstanceOutcomes{Instance: id, Refused: c.refused.Swap(0), Unanswered: c.unanswered.Swap(0), Ok: c.ok.Swap(0), Failed: c.failed.Swap(0)}
 	if r.Ok == 0 && r.Failed == 0 {
 		return nil
 	}
-	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), c.bytes.Swap(0)
+	r.Refused, r.Unanswered, r.Bytes = min(r.Refused, r.Failed), min(r.Unanswered, r.Failed), b.pool.FlushBytes()
 	r.BusyMicros, r.Latency = c.timing.Flush()
 	return r
 }
@@ -68,7 +86,7 @@ func (rt *requestRouter) flushOutcomes(disconnected bool, uptime time.Duration) 
 		byQueue[gq] = nil
 	}
 	for id, m := range rt.backends {
-		r := m.outcomes.flush(id)
+		r := m.flushOutcomes()
 		if r == nil {
 			continue
 		}

@@ -225,7 +225,7 @@ func TestSlowBody_IsNotDispatched(t *testing.T) {
 	defer c.Close()
 	fmt.Fprint(c, "POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 10\r\n\r\nhalf")
 	b, err := io.ReadAll(c)
-	if err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 408 ") || !strings.Contains(string(b), "was not received within 100ms") {
+	if err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 408 ") || !strings.Contains(string(b), "slow-body") {
 		t.Errorf("response = %q, %v", b, err)
 	}
 	if n := r.metric("fairlead_gateway_requests_total", "service", "hello", "code", "2xx"); n != 0 {

@@ -3,34 +3,39 @@ package gateway
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"maps"
 	"net/http"
-	"strconv"
 	"strings"
+	"time"
+
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 )
 
-// prepareRequest validates the request and sets up its ID and body. On failure, it sends an error
-// response and returns false.
-func (x *exchange) prepareRequest() bool {
-	r := x.r
-	if r.Method == http.MethodConnect {
-		x.fail(http.StatusMethodNotAllowed, "bad-request", "method CONNECT is not proxied")
-		return false
-	}
-	x.id = r.Header.Get("X-Request-Id")
-	if x.id == "" {
-		x.id = newRequestID()
-	}
-	for _, v := range r.Header["Connection"] {
-		if hasToken(v, "upgrade") && r.ContentLength == 0 {
-			x.upgrade = upgradeProtocols(r.Header["Upgrade"])
-		}
-	}
-	return x.prepareBody(x.expectsContinue())
+// requestInfo is what the gateway reads from a request's header before rewriting it.
+type requestInfo struct {
+	id           []string // the X-Request-Id field
+	proxied      bool     // the request claims to come through a proxy
+	upgrade      string   // requested protocols, if any
+	grpc         bool
+	callDeadline time.Time // from grpc-timeout; zero if there is none
 }
 
-// expectsContinue reports whether the client waits for 100 Continue before sending its body.
-func (x *exchange) expectsContinue() bool {
-	return x.r.ContentLength != 0 && strings.EqualFold(x.r.Header.Get("Expect"), "100-continue")
+func inspectRequest(r *http.Request, now time.Time) requestInfo {
+	info := requestInfo{
+		id: r.Header["X-Request-Id"], proxied: headers.Proxied(r.Header),
+		upgrade: headers.RequestedUpgrade(r), grpc: headers.IsGRPC(r),
+	}
+	if len(info.id) != 1 || info.id[0] == "" {
+		info.id = []string{newRequestID()}
+	}
+	if info.grpc {
+		if d, ok := headers.GRPCTimeout(r.Header); ok {
+			info.callDeadline = now.Add(d)
+		}
+	}
+	return info
 }
 
 func newRequestID() string {
@@ -39,98 +44,58 @@ func newRequestID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// writeHead writes the request line and headers to c's buffered writer.
-func (x *exchange) writeHead(c *upstreamConn) {
-	r, w := x.r, c.bw
-	w.WriteString(r.Method)
-	w.WriteByte(' ')
-	if strings.HasPrefix(r.RequestURI, "/") || r.RequestURI == "*" {
-		w.WriteString(r.RequestURI)
-	} else { // convert absolute form to origin form
-		w.WriteString(r.URL.RequestURI())
+// prepareRequest validates the request, sets up its body and rewrites its header in place. On
+// failure, it sends an error response and returns false.
+func (x *exchange) prepareRequest() bool {
+	r := x.r
+	if r.Method == http.MethodConnect {
+		x.fail(http.StatusMethodNotAllowed, "bad-request", "method CONNECT is not proxied")
+		return false
 	}
-	w.WriteString(" HTTP/1.1\r\n")
-	writeField(w, "Host", r.Host)
-	drop := connectionHeaders(r.Header["Connection"])
-	for k, vs := range r.Header {
-		switch k {
-		case "X-Forwarded-For", "X-Request-Id", "Content-Length":
-			continue
-		}
-		if hopByHop(k) || drop[k] && !isAlwaysForwardedHeader(k) {
-			continue
-		}
-		for _, v := range vs {
-			writeField(w, k, v)
-		}
+	if !validTarget(r) {
+		x.fail(http.StatusBadRequest, "bad-request", "invalid method, host or path")
+		return false
 	}
-	x.writeForwardedHeaders(c)
-	x.writeFraming(c)
-	w.WriteString("\r\n")
+	if x.info.grpc { // streams may be idle for any time before their own deadline
+		x.watchdog.disable(uploadTimeout)
+		x.watchdog.disable(instanceTimeout)
+		x.watchdog.set(callTimeout, x.info.callDeadline)
+	}
+	if err := x.body.prepare(); err != nil {
+		x.failCanceled(err)
+		return false
+	}
+	headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
+	r.Header["X-Request-Id"] = x.info.id
+	return true
 }
 
-// isAlwaysForwardedHeader reports whether a request header must reach the instance even if the
-// client's Connection header asks proxies to drop it.
-func isAlwaysForwardedHeader(key string) bool {
-	switch key {
-	case "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Request-Id":
-		return true
-	}
-	return false
+// validTarget reports whether r can be expressed in both HTTP versions. The HTTP/2 server accepts
+// values that would corrupt an HTTP/1.1 request line.
+func validTarget(r *http.Request) bool {
+	return httpguts.ValidHeaderFieldName(r.Method) && httpguts.ValidHostHeader(r.Host) &&
+		r.URL.Opaque == "" && !strings.Contains(r.RequestURI, " ")
 }
 
-func (x *exchange) writeForwardedHeaders(c *upstreamConn) {
-	r, w := x.r, c.bw
-	ip := r.RemoteAddr
-	if i := strings.LastIndexByte(ip, ':'); i >= 0 {
-		ip = strings.Trim(ip[:i], "[]")
+// buildRequest fills in the request to send to the instance. Attempts share the header, which
+// net/http may still be reading, so it is copied before any change.
+func (a *attempt) buildRequest(out *http.Request) {
+	x, r := a.exchange, a.exchange.r
+	a.url = *r.URL
+	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
+	if raw := r.URL.RawPath; !strings.HasPrefix(raw, "//") {
+		a.url.Opaque = raw // keeps the client's escaping
 	}
-	w.WriteString("X-Forwarded-For: ")
-	for _, v := range r.Header["X-Forwarded-For"] {
-		if v != "" {
-			w.WriteString(v)
-			w.WriteString(", ")
-		}
-	}
-	w.WriteString(ip)
-	w.WriteString("\r\n")
-	if len(r.Header["X-Forwarded-Host"]) == 0 {
-		writeField(w, "X-Forwarded-Host", r.Host)
-	}
-	if len(r.Header["X-Forwarded-Proto"]) == 0 {
-		proto := "http"
-		if r.TLS != nil {
-			proto = "https"
-		}
-		writeField(w, "X-Forwarded-Proto", proto)
-	}
-	writeField(w, "X-Request-Id", x.id)
-}
-
-// writeFraming writes the body framing and hop-by-hop headers.
-func (x *exchange) writeFraming(c *upstreamConn) {
-	r, w := x.r, c.bw
+	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
+	x.body.attach(out)
 	switch {
-	case x.body.size < 0:
-		w.WriteString("Transfer-Encoding: chunked\r\n")
-		if x.body.declaredTrailers != "" {
-			writeField(w, "Trailer", x.body.declaredTrailers)
-		}
-	case x.body.size > 0 || len(r.Header["Content-Length"]) > 0:
-		var num [20]byte
-		w.WriteString("Content-Length: ")
-		w.Write(strconv.AppendInt(num[:0], x.body.size, 10))
-		w.WriteString("\r\n")
-	}
-	for _, v := range r.Header["Te"] {
-		if hasToken(v, "trailers") {
-			w.WriteString("Te: trailers\r\n")
-			break
-		}
-	}
-	if x.upgrade != "" {
-		w.WriteString("Connection: Upgrade\r\n")
-		writeField(w, "Upgrade", x.upgrade)
+	case a.upgrading:
+		out.Header = maps.Clone(r.Header)
+		out.Header.Set("Connection", "Upgrade")
+		out.Header.Set("Upgrade", x.info.upgrade)
+	case !x.info.callDeadline.IsZero() && a.start.Sub(x.start) > time.Millisecond:
+		out.Header = maps.Clone(r.Header)
+		headers.SetGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
 	}
 }
 

@@ -5,12 +5,19 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 )
 
+func trustLoopback(c *gateway.Config) {
+	c.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+}
+
 func TestRequest_ClientCannotStripGatewayHeaders(t *testing.T) {
-	r := newFixture(t)
+	r := newFixture(t, trustLoopback)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { heads <- q.Header.Clone() }))
 	given := map[string]string{

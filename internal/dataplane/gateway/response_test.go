@@ -105,14 +105,8 @@ func TestResponse_Allows1xxUpToLimit(t *testing.T) {
 
 func TestResponse_TrimsSpaceBeforeColon(t *testing.T) {
 	for name, c := range map[string]struct{ sent, body string }{
-		"a length":            {"Content-Length : 2\r\n\r\nok", "ok"},
-		"several spaces":      {"content-length   :2\r\n\r\nok", "ok"},
-		"duplicate length":    {"Content-Length: 2\r\nContent-Length : 2\r\n\r\nok", "ok"},
-		"a coding":            {"Transfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
-		"a coding and length": {"Content-Length: 1\r\nTransfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
-		"hop-by-hop header":   {"Keep-Alive : 5\r\nContent-Length: 2\r\n\r\nok", "ok"},
-		"end-to-end header":   {"X-Any : 1\r\nX-Any: 2\r\nContent-Length: 2\r\n\r\nok", "ok"},
-		"a trailer":           {"Trailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum : 1\r\n\r\n", "ok"},
+		"hop-by-hop header": {"Keep-Alive : 5\r\nContent-Length: 2\r\n\r\nok", "ok"},
+		"end-to-end header": {"X-Any : 1\r\nX-Any: 2\r\nContent-Length: 2\r\n\r\nok", "ok"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newFixture(t)
@@ -124,16 +118,13 @@ func TestResponse_TrimsSpaceBeforeColon(t *testing.T) {
 			if resp.Header.Get("Keep-Alive") != "" || name == "end-to-end header" && len(resp.Header["X-Any"]) != 2 {
 				t.Errorf("response headers = %v", resp.Header)
 			}
-			if name == "a trailer" && resp.Trailer.Get("X-Sum") != "1" {
-				t.Errorf("response trailers = %v", resp.Trailer)
-			}
 			r.awaitPermits(0)
 		})
 	}
 }
 
 func TestResponse_SpaceInHeaderNameReturns502(t *testing.T) {
-	for _, field := range []string{"Content Length: 2", "Content- Length : 2", "Content-Length: 2\r\nContent-Length : 3", "Content-Length\t: 2", " : 2"} {
+	for _, field := range []string{"Content-Length : 2", "Transfer-Encoding : chunked", "Content Length: 2", "Content- Length : 2", "Content-Length: 2\r\nContent-Length : 3", "Content-Length\t: 2", " : 2"} {
 		r := newFixture(t)
 		r.serveText("HTTP/1.1 200 OK\r\n"+field+"\r\n\r\nok", true)
 		resp, body := r.get("hello.localhost", "/")
@@ -142,7 +133,7 @@ func TestResponse_SpaceInHeaderNameReturns502(t *testing.T) {
 	}
 }
 
-func TestResponse_MalformedChunksReturn502(t *testing.T) {
+func TestResponse_MalformedChunksAbortResponse(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
 	for name, sent := range map[string]string{
 		"non-numeric size":           head + "ZZ\r\n",
@@ -156,26 +147,23 @@ func TestResponse_MalformedChunksReturn502(t *testing.T) {
 		"malformed trailer":          head + "3\r\nabc\r\n0\r\nno trailer\r\n\r\n",
 		"trailers without a body":    head + "0\r\nno trailer\r\n\r\n",
 		"a trailer that has no name": head + "3\r\nabc\r\n0\r\n: 1\r\n\r\n",
-		"space in trailer name":      head + "3\r\nabc\r\n0\r\nX Sum: 1\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newFixture(t)
 			r.serveText(sent, true)
-			resp, body := r.get("hello.localhost", "/")
-			wantResponse(t, resp, body, 502, "bad-response", "revision hello-00001: instance a")
-			if resp.Header.Get("X-Theirs") != "" {
-				t.Error("a header of the malformed response was forwarded")
+			if _, err := io.ReadAll(r.open("/").Body); err == nil {
+				t.Error("the response appears complete")
 			}
 			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestRetry_FailureBeforeFirstChunk(t *testing.T) {
+func TestRetry_FailureBeforeBody(t *testing.T) {
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
-			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nTransfer-Encoding: chunked\r\n\r\n5")
+			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nContent-Length: 5\r\n\r\n")
 		}
 	})
 	resp, body := r.get("hello.localhost", "/")
@@ -191,7 +179,6 @@ func TestResponse_HeadersDoNotWaitForBody(t *testing.T) {
 		"a chunk's length":            {"5\r\n", ""},
 		"a chunk":                     {"2\r\nab\r\n", "ab"},
 		"chunk without final LF":      {"2\r\nab\r", "ab"},
-		"all but the trailers":        {"2\r\nab\r\n0\r\n", "ab"},
 		"a chunk and the next length": {"2\r\nab\r\n5", "ab"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -24,9 +26,8 @@ type requestRouter struct {
 	viewSource    Views                    // may be nil
 	zone          string                   // preferred zone, if any
 
-	index       atomic.Pointer[routeIndex]
-	outboxes    atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
-	countersFor func(service string) *statusCounters
+	index    atomic.Pointer[routeIndex]
+	outboxes atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
 
 	newQueue func() *dispatch.Queue // replaced in tests
 }
@@ -49,10 +50,19 @@ type groupQueue struct {
 type backend struct {
 	inst     *dispatch.Instance
 	queue    *groupQueue
-	pool     *connPool
-	host     *host // nil if the instance comes from the service's view
+	pool     *upstream.Pool
+	host     *host         // nil if the instance comes from the service's view
+	protocol view.Protocol // from the revision's template; may be empty
 	outcomes outcomeCounters
 	stall    stallTracker
+}
+
+// currentProtocol returns the protocol of the instance's revision, or else that of its service.
+func (b *backend) currentProtocol() view.Protocol {
+	if v := b.queue.view.Load(); v != nil {
+		return cmp.Or(b.protocol, v.Protocol, view.HTTP)
+	}
+	return cmp.Or(b.protocol, view.HTTP)
 }
 
 // queueEntry is a request submitted to a queue, and the queue's decision on it.
@@ -65,11 +75,11 @@ type queueEntry struct {
 	rules    *dispatch.Rules
 }
 
-func newRequestRouter(countersFor func(string) *statusCounters, views Views, zone string) *requestRouter {
+func newRequestRouter(views Views, zone string) *requestRouter {
 	rt := &requestRouter{
 		newQueue: dispatch.NewQueue,
 		queues:   map[dispatch.Key]*groupQueue{}, backends: map[string]*backend{},
-		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone, countersFor: countersFor,
+		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 	}
 	rt.outboxes.Store(new([]*outbox))
 	return rt
@@ -99,7 +109,7 @@ func (rt *requestRouter) applyTableLocked(t *routetable.Table) {
 	ix := buildIndex(t, func(r routetable.Route) *service {
 		s := &service{
 			name: r.Service, deleted: r.Deleted, visibility: r.Visibility, splits: r.Splits, limits: r.Limits,
-			chooser: dispatch.NewSplitChooser(r.Splits), counters: rt.countersFor(r.Service),
+			chooser: dispatch.NewSplitChooser(r.Splits),
 		}
 		groupRules := dispatch.RulesByGroup(t.Version, r)
 		for _, sp := range r.Splits {
@@ -198,9 +208,14 @@ func (gq *groupQueue) enqueue(t *queueEntry, uptime time.Duration, retry bool) (
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
 	if retry {
-		return gq.executeLocked(gq.q.Resubmit(&t.Request, uptime), t)
+		decided = gq.executeLocked(gq.q.Resubmit(&t.Request, uptime), t)
+	} else {
+		decided = gq.executeLocked(gq.q.Submit(&t.Request, uptime), t)
 	}
-	return gq.executeLocked(gq.q.Submit(&t.Request, uptime), t)
+	if !decided {
+		t.ready = make(chan struct{}, 1)
+	}
+	return decided
 }
 
 // cancel removes a request from the queue. It returns false if the request was no longer waiting.
@@ -231,5 +246,4 @@ func (b *backend) releaseRefused() {
 	b.queue.mu.Lock()
 	b.queue.executeLocked(b.queue.q.ReleaseRefused(b.inst), nil)
 	b.queue.mu.Unlock()
-	b.pool.closeIdle(0)
 }

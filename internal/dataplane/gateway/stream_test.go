@@ -201,11 +201,11 @@ func TestStreaming_FlushesImmediately(t *testing.T) {
 	}
 }
 
-func TestStreaming_ResponseOutlivesFirstByteTimeout(t *testing.T) {
+func TestStreaming_EventStreamMayBeIdle(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
-			w.WriteHeader(200)
+			w.Header().Set("Content-Type", "text/event-stream")
 			http.NewResponseController(w).Flush()
 			<-time.After(2 * limit) // exceed the timeout
 			fmt.Fprint(w, "late")
@@ -381,7 +381,7 @@ func dialSocket(t *testing.T, r *fixture) *websocket.Conn {
 	return c
 }
 
-func TestWebSocket_HoldsPermitUntilClosed(t *testing.T) {
+func TestWebSocket_IsCountedUntilClosed(t *testing.T) {
 	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(webSocketEcho))
 	c := dialSocket(t, r)
@@ -395,11 +395,11 @@ func TestWebSocket_HoldsPermitUntilClosed(t *testing.T) {
 			t.Fatalf("read %d bytes, %v, want %d", len(got), err, len(want))
 		}
 	}
-	r.awaitPermits(1)
+	r.awaitMetric(1, "fairlead_gateway_upgrades")
 	if err := c.Close(websocket.StatusNormalClosure, ""); err != nil {
 		t.Errorf("closed with %v", err)
 	}
-	r.awaitPermits(0)
+	r.awaitMetric(0, "fairlead_gateway_upgrades")
 
 	c = dialSocket(t, r)
 	if err := c.Write(t.Context(), websocket.MessageText, []byte("bye")); err != nil {
@@ -408,11 +408,11 @@ func TestWebSocket_HoldsPermitUntilClosed(t *testing.T) {
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusGoingAway {
 		t.Errorf("the instance closed with %v", err)
 	}
-	r.awaitPermits(0)
+	r.awaitMetric(0, "fairlead_gateway_upgrades")
 
 	c = dialSocket(t, r)
 	c.CloseNow() // no close handshake
-	r.awaitPermits(0)
+	r.awaitMetric(0, "fairlead_gateway_upgrades")
 }
 
 // The instance sends the first message after the first-byte timeout has passed.

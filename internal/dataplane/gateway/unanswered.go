@@ -37,12 +37,11 @@ func (s *stallTracker) recordAbandoned(readCount uint64, sentAt, now time.Time) 
 // instance is stalled if it keeps clients waiting for AbandonedAfter without sending any data, while
 // its peers respond.
 func (a *attempt) abandonedDuringStall(now time.Time) bool {
-	if a.conn == nil || a.exchange.g.aborting.Load() {
+	if a.exchange.g.aborted.Err() != nil {
 		return false
 	}
-	p := a.backend.pool
-	sentAt, sent := a.exchange.body.sentTime()
-	if !sent || p.reads.Load() != a.readsBefore || p.tunnels.Load() > 0 {
+	sentAt, sent := a.call.SentAt()
+	if !sent || a.backend.pool.Reads() != a.readsBefore {
 		return false
 	}
 	waited := a.backend.stall.recordAbandoned(a.readsBefore, sentAt, now)

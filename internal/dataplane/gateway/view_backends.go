@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,7 +16,7 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 	}
 	for _, e := range v.Endpoints {
 		if rt.backends[e.ID] == nil {
-			b := &backend{queue: gq, pool: newConnPool(e.Address)}
+			b := &backend{queue: gq, pool: upstream.NewPool(e.Address)}
 			b.inst = &dispatch.Instance{ID: e.ID, Revision: e.Revision, FromView: true, UserData: b}
 			rt.backends[e.ID] = b
 			gq.q.Register(b.inst)
@@ -40,11 +41,11 @@ func (rt *requestRouter) maintainViewBackends() {
 		if b.inst.State() == dispatch.Refused {
 			rt.syncViewBackendsLocked(b.queue)
 		}
-		drained := b.inst.State() == dispatch.Terminating && b.inst.InFlight() == 0
+		drained := b.inst.State() == dispatch.Terminating && b.inst.InFlight()+b.inst.Upgrades() == 0
 		b.queue.mu.Unlock()
 		if drained {
 			rt.forgetBackendLocked(b)
-			b.pool.close()
+			b.pool.Close()
 		}
 	}
 }

@@ -200,14 +200,14 @@ func TestFailOpen_WhenEligibleInstanceHasNoCredits(t *testing.T) {
 	}
 }
 
-func TestGateway_RejectsProtocolsOtherThanHTTP(t *testing.T) {
+func TestGateway_RejectsTCPService(t *testing.T) {
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(named("a"))}, 4)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
-	for i, protocol := range []view.Protocol{view.HTTP2, view.GRPC, view.TCP, view.HTTP} {
+	for i, protocol := range []view.Protocol{view.TCP, view.HTTP} {
 		v := weightedView(uint64(i+1), map[string]int{"a": 1000})
 		v.Protocol = protocol
 		source.publish(v)

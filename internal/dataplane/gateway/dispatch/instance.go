@@ -36,6 +36,8 @@ type Instance struct {
 	credits, inFlight int
 	// creditsToReturn counts the credits in use that go back to the host when their requests finish.
 	creditsToReturn int
+	// upgrades counts upgraded connections. See [Queue.BeginUpgrade].
+	upgrades int
 	// selectable is set if the instance may receive requests.
 	selectable bool
 	weight     int      // effective load-balancing weight, in thousandths
@@ -54,8 +56,10 @@ func (inst *Instance) InFlight() int { return inst.inFlight }
 // Selectable reports whether the instance may receive requests.
 func (inst *Instance) Selectable() bool { return inst.selectable }
 
-// idleCredits returns the number of the instance's credits that no request is using.
-func (inst *Instance) idleCredits() int { return max(0, inst.credits-inst.inFlight) }
+// idleCredits returns the number of the instance's credits that can go back to its host.
+func (inst *Instance) idleCredits() int {
+	return max(0, inst.credits-max(inst.inFlight, min(inst.upgrades, 1)))
+}
 
 // lessBusy reports whether inst has fewer requests in flight than other, relative to capacity.
 func (inst *Instance) lessBusy(other *Instance) bool {

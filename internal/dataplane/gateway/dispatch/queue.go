@@ -131,13 +131,14 @@ func (q *Queue) Expire(r *Request, uptime time.Duration) []Command {
 func (q *Queue) Release(inst *Instance) []Command {
 	q.resetCommands()
 	inst.inFlight--
+	returnable := inst.idleCredits() > 0
 	switch {
 	case inst.state == Gone:
 		return nil
-	case inst.state != Live:
+	case inst.state != Live && returnable:
 		inst.credits--
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: 1})
-	case inst.creditsToReturn > 0:
+	case inst.creditsToReturn > 0 && returnable:
 		inst.creditsToReturn--
 		inst.credits--
 		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: 1})

@@ -1,4 +1,4 @@
-package gateway
+package upload
 
 import (
 	"testing"

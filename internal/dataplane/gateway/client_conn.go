@@ -1,0 +1,76 @@
+package gateway
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// clientConn is a client's socket, beneath any TLS or PROXY protocol layer.
+type clientConn struct {
+	*net.TCPConn
+	// uploading is set if the response ended before the request body did.
+	uploading atomic.Bool
+}
+
+// Close first discards an unfinished upload, for up to lingerTimeout. Closing a socket with unread
+// data sends a reset, which can destroy the response before the client reads it.
+func (c *clientConn) Close() error {
+	if c.uploading.Swap(false) && c.CloseWrite() == nil && c.SetReadDeadline(time.Now().Add(lingerTimeout)) == nil {
+		_, _ = io.Copy(io.Discard, c.TCPConn)
+	}
+	return c.TCPConn.Close()
+}
+
+// closed reports whether either side has closed the connection. net/http detects this only after it
+// has read all input.
+func (c *clientConn) closed() (closed bool) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return true
+	}
+	err = raw.Control(func(fd uintptr) {
+		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		closed = n > 0
+	})
+	return err != nil || closed
+}
+
+// clientListener wraps accepted TCP connections in clientConn.
+type clientListener struct{ net.Listener }
+
+func (g *Gateway) wrapClientListener(l net.Listener, name string) net.Listener {
+	return clientListener{g.cfg.WrapListener(l, name)}
+}
+
+func (l clientListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if tcp, ok := c.(*net.TCPConn); ok {
+		return &clientConn{TCPConn: tcp}, nil
+	}
+	return c, err
+}
+
+type clientConnKey struct{}
+
+// withClientConn is the server's ConnContext hook.
+func withClientConn(ctx context.Context, c net.Conn) context.Context {
+	switch c := c.(type) {
+	case interface{ NetConn() net.Conn }: // TLS
+		return withClientConn(ctx, c.NetConn())
+	case interface{ Raw() net.Conn }: // PROXY protocol
+		return withClientConn(ctx, c.Raw())
+	}
+	return context.WithValue(ctx, clientConnKey{}, c)
+}
+
+// http1Conn returns the socket of an HTTP/1 request. HTTP/2 requests have no socket of their own.
+func http1Conn(r *http.Request) (*clientConn, bool) {
+	c, ok := r.Context().Value(clientConnKey{}).(*clientConn)
+	return c, ok && r.ProtoMajor == 1
+}

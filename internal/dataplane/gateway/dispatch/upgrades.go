@@ -1,0 +1,56 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+)
+
+// BeginUpgrade counts an upgraded connection, such as a WebSocket, for a request that holds a credit
+// of inst. It returns false if inst already has limit of them.
+//
+// The request may release its credit once the handshake is over. Until [Queue.EndUpgrade], the queue
+// does not give the instance's last credit back, so the host's drain waits for the connection.
+// Requests can still use that credit.
+func (q *Queue) BeginUpgrade(inst *Instance, limit int) bool {
+	if inst.upgrades >= limit {
+		return false
+	}
+	inst.upgrades++
+	return true
+}
+
+// EndUpgrade undoes [Queue.BeginUpgrade]. The caller must execute the returned commands.
+func (q *Queue) EndUpgrade(inst *Instance) []Command {
+	q.resetCommands()
+	inst.upgrades--
+	if inst.state == Live {
+		owed := inst.creditsToReturn
+		inst.creditsToReturn = 0
+		return q.ReturnCredits(inst.ID, owed)
+	}
+	if n := inst.idleCredits(); n > 0 {
+		inst.credits -= n
+		q.appendCommand(Command{Verb: ReturnCredits, Instance: inst, N: n})
+	}
+	return q.commands
+}
+
+// Upgrades returns the number of upgraded connections to the instance, including handshakes.
+func (inst *Instance) Upgrades() int { return inst.upgrades }
+
+// UpgradesSaturated reports whether there are usable instances, and all have limit upgrades.
+func (q *Queue) UpgradesSaturated(limit int) bool {
+	hasRoom := func(inst *Instance) bool { return inst.upgrades < limit }
+	return len(q.selectable) > 0 && !slices.ContainsFunc(q.selectable, hasRoom)
+}
+
+// saturationDelay is the time in the queue that distinguishes saturation from a burst.
+const saturationDelay = 500 * time.Millisecond
+
+// RequestsSaturated reports whether requests are delayed or rejected because instances are busy, as
+// opposed to missing.
+func (q *Queue) RequestsSaturated(uptime time.Duration) bool {
+	busy := func(inst *Instance) bool { return inst.inFlight > 0 }
+	return q.waiting.n > 0 && slices.ContainsFunc(q.selectable, busy) &&
+		(uptime-q.waiting.head.Arrived >= saturationDelay || q.waiting.n >= q.rules.MaxWaiting)
+}

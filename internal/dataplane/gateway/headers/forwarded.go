@@ -1,0 +1,113 @@
+package headers
+
+import (
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// TrustedProxies lists the networks whose statements about a request's origin are accepted.
+type TrustedProxies []netip.Prefix
+
+func (t TrustedProxies) contains(ip string) bool {
+	if len(t) == 0 {
+		return false
+	}
+	addr, err := netip.ParseAddr(ip)
+	addr = addr.Unmap().WithZone("")
+	return err == nil && slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(addr) })
+}
+
+// ClientIP returns the nearest address in r's chain of proxies that is not a trusted proxy.
+func (t TrustedProxies) ClientIP(r *http.Request) string {
+	ip := peerIP(r)
+	for _, previous := range slices.Backward(slices.Collect(elements(r.Header["X-Forwarded-For"]))) {
+		if _, err := netip.ParseAddr(previous); err != nil || !t.contains(ip) {
+			break
+		}
+		ip = previous
+	}
+	return ip
+}
+
+// Rewrite turns r.Header into the header to send to an instance. It removes hop-by-hop fields and
+// invalid trace context. It extends the forwarding fields of a trusted peer, and replaces any other's.
+func (t TrustedProxies) Rewrite(r *http.Request) {
+	h, peer := r.Header, peerIP(r)
+	trusted := t.contains(peer)
+	connection, te := h["Connection"], h["Te"]
+	for name := range h {
+		if origin := setByProxies(name); origin && !trusted || !origin && hopByHop(name, connection) {
+			delete(h, name)
+		}
+	}
+	if httpguts.HeaderValuesContainsToken(te, "trailers") {
+		h["Te"] = teTrailers
+	}
+	if h["User-Agent"] == nil {
+		h["User-Agent"] = nil // suppresses the default of net/http
+	}
+	if TraceID(h) == "" {
+		delete(h, "Traceparent")
+		delete(h, "Tracestate")
+	}
+	addForwarded(r, peer, trusted)
+}
+
+var teTrailers = []string{"trailers"}
+
+func addForwarded(r *http.Request, peer string, trusted bool) {
+	h, proto, node := r.Header, "http", peer
+	if r.TLS != nil {
+		proto = "https"
+	}
+	if strings.Contains(peer, ":") {
+		node = `"[` + peer + `]"`
+	}
+	values := [...]string{ // one allocation for all fields
+		appendElement(h["X-Forwarded-For"], peer), r.Host, proto,
+		appendElement(h["Forwarded"], "for="+node+`;host="`+r.Host+`";proto=`+proto),
+	}
+	// Frameworks prefer Forwarded, so starting it here would hide what an earlier proxy reported.
+	if !trusted || h["Forwarded"] != nil {
+		h["Forwarded"] = values[3:4:4]
+	}
+	h["X-Forwarded-For"] = values[0:1:1]
+	if h["X-Forwarded-Host"] == nil {
+		h["X-Forwarded-Host"] = values[1:2:2]
+	}
+	if h["X-Forwarded-Proto"] == nil {
+		h["X-Forwarded-Proto"] = values[2:3:3]
+	}
+}
+
+func appendElement(values []string, element string) string {
+	if list := strings.Join(values, ", "); list != "" {
+		return list + ", " + element
+	}
+	return element
+}
+
+// setByProxies reports whether applications expect a field to come from a proxy.
+func setByProxies(name string) bool {
+	if strings.Contains(name, "_") { // CGI and WSGI do not distinguish it from a hyphen
+		name = http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+	}
+	return name == "Forwarded" || name == "X-Real-Ip" ||
+		strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, reservedPrefix)
+}
+
+// Proxied reports whether a request header claims to have passed through a proxy.
+func Proxied(h http.Header) bool {
+	return h["Forwarded"] != nil || h["X-Forwarded-For"] != nil || h["X-Real-Ip"] != nil || h["Via"] != nil
+}
+
+func peerIP(r *http.Request) string {
+	if i := strings.LastIndexByte(r.RemoteAddr, ':'); i >= 0 {
+		return strings.Trim(r.RemoteAddr[:i], "[]")
+	}
+	return r.RemoteAddr
+}

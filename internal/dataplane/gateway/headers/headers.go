@@ -1,0 +1,102 @@
+// Package headers decides which HTTP fields cross the gateway, and reads and writes those that
+// concern proxies. Field names must be in canonical form.
+package headers
+
+import (
+	"fmt"
+	"iter"
+	"net/http"
+	"net/textproto"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// reservedPrefix starts the names of the fields that only a gateway may set.
+const reservedPrefix = "Fairlead-"
+
+// hopByHop reports whether a field applies to one connection, given the Connection header's values.
+func hopByHop(name string, connection []string) bool {
+	switch name {
+	case "Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization",
+		"Te", "Trailer", "Transfer-Encoding", "Upgrade":
+		return true
+	}
+	return httpguts.HeaderValuesContainsToken(connection, name)
+}
+
+// CheckResponse removes spaces between field names and their colons (RFC 9112, 5.1). It returns an
+// error if a name is still invalid, or if such a space hid the response's framing from net/http.
+func CheckResponse(h http.Header) error {
+	for name, values := range h {
+		if !strings.Contains(name, " ") {
+			continue
+		}
+		fixed := http.CanonicalHeaderKey(strings.TrimRight(name, " "))
+		if !httpguts.ValidHeaderFieldName(fixed) || fixed == "Content-Length" || fixed == "Transfer-Encoding" {
+			return fmt.Errorf("invalid field name %.100q", name)
+		}
+		delete(h, name)
+		h[fixed] = append(h[fixed], values...)
+	}
+	return nil
+}
+
+// CopyResponse copies end-to-end fields, except those with which an instance could impersonate the
+// gateway. The values are shared.
+func CopyResponse(dst, src http.Header) {
+	connection := src["Connection"]
+	for name, values := range src {
+		if !hopByHop(name, connection) && !strings.HasPrefix(name, reservedPrefix) {
+			dst[name] = values
+		}
+	}
+}
+
+// AllowedTrailer reports whether a field may be forwarded as a trailer, given the Connection header's
+// values. Framing, routing, authentication and content fields may not, because a recipient might
+// merge trailers into the header (RFC 9110, 6.5.1).
+func AllowedTrailer(name string, connection []string) bool {
+	switch name {
+	case "Cookie", "Set-Cookie", "X-Request-Id":
+		return false
+	}
+	return httpguts.ValidHeaderFieldName(name) && httpguts.ValidTrailerHeader(name) &&
+		!setByProxies(name) && !hopByHop(name, connection)
+}
+
+// RequestedUpgrade returns the protocols to which r asks to switch, or "". It omits h2c, because
+// the requests in such a tunnel would bypass the gateway.
+func RequestedUpgrade(r *http.Request) string {
+	if r.ContentLength != 0 || !httpguts.HeaderValuesContainsToken(r.Header["Connection"], "upgrade") {
+		return ""
+	}
+	var protocols []string
+	for p := range elements(r.Header["Upgrade"]) {
+		if !strings.EqualFold(p, "h2c") {
+			protocols = append(protocols, p)
+		}
+	}
+	return strings.Join(protocols, ", ")
+}
+
+// AcceptsUpgrade reports whether a response selects at least one protocol, and only requested ones.
+func AcceptsUpgrade(response http.Header, requested string) (ok bool) {
+	for p := range elements(response["Upgrade"]) {
+		if ok = httpguts.HeaderValuesContainsToken([]string{requested}, p); !ok {
+			break
+		}
+	}
+	return ok
+}
+
+// elements yields the non-empty elements of a comma-separated field.
+func elements(values []string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for e := range strings.SplitSeq(strings.Join(values, ","), ",") {
+			if e = textproto.TrimString(e); e != "" && !yield(e) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,168 @@
+// Package upload streams a request body from a client to successive attempts at sending the request.
+package upload
+
+import (
+	"io"
+	"sync"
+	"time"
+)
+
+// BufferSize is how many bytes of a body are kept, so that it can be sent again.
+const BufferSize = 64 << 10
+
+var buffers = sync.Pool{New: func() any { return new([BufferSize]byte) }}
+
+// An Observer follows a [Stream]. Its methods are called from the stream's goroutine.
+type Observer interface {
+	// Starting is called before the first read from the client.
+	Starting()
+	// Reading is called before each read, with the time by which it should return.
+	Reading(deadline time.Time)
+	// Received is called after each read with its error, before readers get the result.
+	Received(err error)
+}
+
+// Stream reads a body on its own goroutine, so that an attempt can end while the client is idle and
+// the next one loses no data. It is safe for concurrent use.
+type Stream struct {
+	src      io.Reader
+	observer Observer
+	timer    uploadTimer
+	running  sync.WaitGroup
+
+	mu               sync.Mutex
+	changed          sync.Cond
+	buf              *[BufferSize]byte
+	filled           int     // bytes in buf
+	wrapped          bool    // buf no longer holds the start of the body
+	err              error   // from src
+	current          *reader // nil between attempts
+	started, stopped bool
+}
+
+// NewStream returns a stream of src, in which the client may pause for timeout. Reading begins with
+// Start or the first Read. The caller must call Stop.
+func NewStream(src io.Reader, timeout time.Duration, o Observer) *Stream {
+	s := &Stream{src: src, observer: o, timer: uploadTimer{timeout: timeout}}
+	s.buf, s.changed.L = buffers.Get().(*[BufferSize]byte), &s.mu
+	return s
+}
+
+// Start begins to read ahead.
+func (s *Stream) Start() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startLocked()
+}
+
+func (s *Stream) startLocked() {
+	if !s.started {
+		s.started = true
+		s.running.Go(s.run)
+	}
+}
+
+func (s *Stream) run() {
+	s.observer.Starting()
+	for space := s.buf[:]; space != nil; {
+		start := time.Now()
+		s.observer.Reading(start.Add(s.timer.nextReadTimeout()))
+		n, err := s.src.Read(space)
+		s.timer.record(n, time.Since(start))
+		s.observer.Received(err)
+		space = s.publish(n, err)
+	}
+}
+
+// publish passes the result of a read to readers, and waits for space for the next one. It returns
+// nil if reading is over.
+func (s *Stream) publish(n int, err error) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.filled, s.err = s.filled+n, err
+	s.changed.Broadcast()
+	for err == nil && !s.stopped {
+		if r := s.current; r != nil && r.offset == BufferSize {
+			s.filled, r.offset, s.wrapped = 0, 0, true
+		}
+		if s.filled < BufferSize {
+			return s.buf[s.filled:]
+		}
+		s.changed.Wait()
+	}
+	return nil
+}
+
+// Complete reports whether the whole body has been received.
+func (s *Stream) Complete() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.err == io.EOF
+}
+
+// Rewind closes the current reader, and reports whether the body can be read again from its start.
+func (s *Stream) Rewind() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = nil
+	s.changed.Broadcast()
+	return !s.wrapped
+}
+
+// Open returns a reader of the whole body, whose Close interrupts its Read. It may be called again
+// only after Rewind has returned true. If atEOF is not nil, Read calls it before returning io.EOF.
+func (s *Stream) Open(atEOF func()) io.ReadCloser {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = &reader{s: s, atEOF: atEOF}
+	return s.current
+}
+
+// Stop closes the current reader and waits for the goroutine to exit. Unless the stream is complete,
+// the caller must first make reads from the source fail.
+func (s *Stream) Stop() {
+	s.mu.Lock()
+	s.current, s.stopped = nil, true
+	s.changed.Broadcast()
+	s.mu.Unlock()
+	s.running.Wait()
+	buffers.Put(s.buf)
+}
+
+type reader struct {
+	s      *Stream
+	offset int // in s.buf
+	atEOF  func()
+}
+
+func (r *reader) Read(p []byte) (int, error) {
+	s := r.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.current == r && r.offset == s.filled && s.err == nil {
+		s.startLocked()
+		s.changed.Wait()
+	}
+	if s.current != r {
+		return 0, io.ErrClosedPipe
+	}
+	n := copy(p, s.buf[r.offset:s.filled])
+	if r.offset += n; r.offset < s.filled {
+		return n, nil
+	}
+	s.changed.Broadcast()
+	if s.err == io.EOF && r.atEOF != nil {
+		r.atEOF()
+	}
+	return n, s.err
+}
+
+func (r *reader) Close() error {
+	r.s.mu.Lock()
+	defer r.s.mu.Unlock()
+	if r.s.current == r {
+		r.s.current = nil
+		r.s.changed.Broadcast()
+	}
+	return nil
+}

@@ -1,0 +1,151 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptrace"
+	"net/textproto"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/net/http2"
+)
+
+// ErrMalformed is wrapped by the errors for responses that violate HTTP.
+var ErrMalformed = errors.New("malformed response")
+
+// Delivery is how far a request got.
+type Delivery int
+
+const (
+	// Unreachable means that no connection could be made.
+	Unreachable Delivery = iota
+	// Declined means that the instance did not process the request: it closed the connection before
+	// anything was written, or sent GOAWAY or REFUSED_STREAM.
+	Declined
+	// Delivered means that the instance may have processed the request.
+	Delivered
+)
+
+// Call is one request to an instance. Set the exported fields, call Do once, and then call Close.
+type Call struct {
+	// HTTP2 selects unencrypted HTTP/2 instead of HTTP/1.1.
+	HTTP2 bool
+	// VerifyIdle spends a system call to check that an idle HTTP/1.1 connection is still open.
+	// Otherwise a very recent close can go unnoticed and fail the request.
+	VerifyIdle bool
+	// OnInterim receives 1xx responses on another goroutine. It must not block.
+	OnInterim func(status int, header textproto.MIMEHeader) error
+
+	conn        *conn
+	trace       httptrace.ClientTrace
+	start       time.Time
+	sentAfter   atomic.Int64 // nanoseconds from start until the request was written; zero before
+	wroteHeader atomic.Bool  // HTTP/2 only
+	delivery    Delivery
+	responding  bool
+	response    io.Closer
+	stopAbort   func() bool // if set, cancels the closing of response when the context is done
+}
+
+// Do sends req and waits for the final response header. Closing req.Body must interrupt its Read.
+// Canceling ctx aborts the call, including reads of the response body.
+func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.Response, err error) {
+	if c.HTTP2 {
+		c.conn, err = p.acquireHTTP2(ctx)
+	} else {
+		c.conn, err = p.acquireHTTP1(ctx, c.VerifyIdle)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.start, c.delivery = time.Now(), Delivered
+	c.trace.Got1xxResponse = c.OnInterim
+	c.trace.WroteRequest = func(info httptrace.WroteRequestInfo) {
+		if info.Err == nil {
+			c.sentAfter.Store(int64(max(1, time.Since(c.start))))
+		}
+	}
+	traced := req.WithContext(httptrace.WithClientTrace(ctx, &c.trace))
+	if c.HTTP2 {
+		return c.doHTTP2(traced)
+	}
+	return c.doHTTP1(traced)
+}
+
+func (c *Call) doHTTP1(req *http.Request) (*http.Response, error) {
+	conn := c.conn
+	sent, received := conn.sent.Load(), conn.received.Load()
+	if req.Body != nil {
+		conn.body.Store(&req.Body)
+		defer conn.body.Store(nil)
+	}
+	resp, err := conn.client.RoundTrip(req)
+	if err == nil {
+		c.response = resp.Body
+		conn.upgraded.Store(resp.StatusCode == http.StatusSwitchingProtocols)
+		return resp, nil
+	}
+	// net/http has stopped writing, so the count is final.
+	c.responding = conn.received.Load() > received
+	if conn.sent.Load() == sent {
+		c.delivery = Declined
+	} else if c.responding && !conn.readFailed.Load() && !errors.Is(err, ErrMalformed) {
+		err = fmt.Errorf("%w: %.200v", ErrMalformed, err)
+	}
+	conn.Close()
+	return nil, err
+}
+
+func (c *Call) doHTTP2(req *http.Request) (*http.Response, error) {
+	c.trace.WroteHeaders = func() { c.wroteHeader.Store(true) }
+	resp, err := c.conn.client.RoundTrip(req)
+	if err != nil {
+		if req.Context().Err() == nil && (!c.wroteHeader.Load() || streamDeclined(err)) {
+			c.delivery = Declined
+		}
+		return nil, err
+	}
+	c.response = resp.Body
+	if _, sent := c.SentAt(); !sent { // net/http ignores the context while it sends the body
+		c.stopAbort = context.AfterFunc(req.Context(), func() { c.response.Close() })
+	}
+	return resp, nil
+}
+
+// streamDeclined reports whether an HTTP/2 server guarantees that it did not process a request.
+func streamDeclined(err error) bool {
+	var reset http2.StreamError
+	if errors.As(err, &reset) {
+		return reset.Code == http2.ErrCodeRefusedStream
+	}
+	// net/http exports no value or type for a stream above the last ID of a GOAWAY frame. If this
+	// text changes, such requests are no longer retried, which is safe and fails a test.
+	return err.Error() == "http2: Transport received Server's graceful shutdown GOAWAY"
+}
+
+// Delivery reports how far the request got.
+func (c *Call) Delivery() Delivery { return c.delivery }
+
+// Responding reports whether part of an HTTP/1.1 response had arrived when Do failed.
+func (c *Call) Responding() bool { return c.responding }
+
+// SentAt reports when and whether the whole request was written.
+func (c *Call) SentAt() (at time.Time, sent bool) {
+	d := time.Duration(c.sentAfter.Load())
+	return c.start.Add(d), d > 0
+}
+
+// Close releases the connection. If the call is incomplete, it closes the HTTP/1.1 connection or
+// resets the HTTP/2 stream.
+func (c *Call) Close() {
+	if c.response != nil && (c.stopAbort == nil || c.stopAbort()) {
+		c.response.Close()
+	}
+	if c.conn != nil {
+		c.conn.pool.release(c.conn)
+	}
+}

@@ -1,0 +1,148 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
+var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
+
+var http1Transport, http2Transport = newTransport(false), newTransport(true)
+
+// connKey is the context key under which a transport finds the socket for its new connection.
+type connKey struct{}
+
+func newTransport(http2 bool) *http.Transport {
+	var protocols http.Protocols
+	protocols.SetHTTP1(!http2)
+	protocols.SetUnencryptedHTTP2(http2)
+	return &http.Transport{
+		Protocols:              &protocols,
+		DisableCompression:     true,
+		ExpectContinueTimeout:  time.Second,
+		MaxResponseHeaderBytes: 256 << 10,
+		// There are no pings, because gRPC servers disconnect clients that send them often.
+		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 512 << 10, WriteByteTimeout: time.Minute},
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return ctx.Value(connKey{}).(net.Conn), nil
+		},
+	}
+}
+
+// conn is the socket beneath an [http.ClientConn]. It observes what net/http reads and writes.
+type conn struct {
+	net.Conn
+	pool   *Pool
+	http2  bool
+	client *http.ClientConn
+
+	// Guarded by pool.mu.
+	streams  int
+	lastUsed time.Time
+
+	sent, received atomic.Int64 // bytes
+	readFailed     atomic.Bool
+	upgraded       atomic.Bool
+	body           atomic.Pointer[io.ReadCloser] // of the current HTTP/1.1 request
+
+	settleOnce, closeOnce sync.Once
+	settled               chan struct{} // closed once the server's HTTP/2 settings apply
+	closed                chan struct{}
+}
+
+func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
+	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", p.address)
+	if err != nil {
+		return nil, err
+	}
+	return &conn{
+		Conn: tcp, pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
+	}, nil
+}
+
+// handshake starts HTTP on the socket. For HTTP/2, it waits for the server's stream limit.
+func (c *conn) handshake(ctx context.Context) (err error) {
+	transport := http1Transport
+	if c.http2 {
+		transport = http2Transport
+	}
+	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, c), "http", c.pool.address)
+	if err != nil || !c.http2 {
+		return err
+	}
+	select {
+	case <-c.settled:
+		return nil
+	case <-c.closed:
+		return ErrNoHTTP2
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	if c.http2 && c.received.Load() > 0 { // net/http has processed the first read
+		c.settleOnce.Do(func() { close(c.settled) })
+	}
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.received.Add(int64(n))
+		c.pool.bytes.Add(uint64(n))
+		c.pool.reads.Add(1)
+	}
+	if err != nil {
+		c.readFailed.Store(true)
+	}
+	return n, err
+}
+
+func (c *conn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.sent.Add(int64(n))
+	c.pool.bytes.Add(uint64(n))
+	if err != nil && !c.http2 && !c.upgraded.Load() {
+		// The instance may have responded and closed without reading the whole request. net/http
+		// would discard that response, so withhold the error until reading has ended too.
+		<-c.closed
+	}
+	return n, err
+}
+
+// CloseWrite half-closes an upgraded connection.
+func (c *conn) CloseWrite() error { return c.Conn.(*net.TCPConn).CloseWrite() }
+
+// Close is idempotent and safe for concurrent use.
+func (c *conn) Close() (err error) {
+	c.closeOnce.Do(func() {
+		err = c.Conn.Close()
+		close(c.closed)
+		c.pool.forget(c)
+		// RoundTrip does not return while net/http is blocked reading the request body.
+		if body := c.body.Load(); body != nil {
+			(*body).Close()
+		}
+	})
+	return err
+}
+
+// quiet reports whether the instance has neither closed an idle connection nor written to it.
+func (c *conn) quiet() (ok bool) {
+	raw, err := c.Conn.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		return false
+	}
+	err = raw.Control(func(fd uintptr) {
+		var b [1]byte
+		_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		ok = errors.Is(err, syscall.EAGAIN)
+	})
+	return err == nil && ok
+}

@@ -1,0 +1,125 @@
+package gateway
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// A timeout is one of a request's time limits. As an error, it is why the request was canceled.
+type timeout int
+
+const (
+	instanceTimeout timeout = iota // waiting for data from the instance
+	uploadTimeout                  // waiting for data from the client
+	downloadTimeout                // waiting for the client to accept data
+	callTimeout                    // the deadline of a gRPC call
+	numTimeouts
+)
+
+func (t timeout) Error() string {
+	return [...]string{"instance", "upload", "download", "call"}[t] + " timed out"
+}
+
+// longAgo is a deadline that interrupts I/O at once.
+var longAgo = time.Unix(1, 0)
+
+// watchdog cancels a request when a deadline passes or the client disconnects. Deadlines change with
+// every read and write but rarely expire, so they share one timer, which is reset only to fire
+// sooner. It is safe for concurrent use.
+type watchdog struct {
+	w      http.ResponseWriter
+	r      *http.Request
+	cancel context.CancelCauseFunc
+
+	mu        sync.Mutex
+	deadlines [numTimeouts]time.Time // zero means none
+	disabled  [numTimeouts]bool
+	timer     *time.Timer // nil once stopped
+	nextCheck time.Time
+}
+
+// start returns the context that the watchdog cancels. Call stop before the handler returns.
+func (d *watchdog) start(w http.ResponseWriter, r *http.Request, now time.Time) (ctx context.Context) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	ctx, d.cancel = context.WithCancelCause(r.Context())
+	d.w, d.r = w, r
+	d.timer, d.nextCheck = time.AfterFunc(disconnectInterval, d.check), now.Add(disconnectInterval)
+	return ctx
+}
+
+func (d *watchdog) stop() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer != nil {
+		d.timer.Stop()
+		d.timer = nil
+	}
+}
+
+func (d *watchdog) set(t timeout, deadline time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer == nil || d.disabled[t] {
+		return
+	}
+	d.deadlines[t] = deadline
+	if !deadline.IsZero() && deadline.Before(d.nextCheck) {
+		d.nextCheck = deadline
+		d.timer.Reset(time.Until(deadline))
+	}
+}
+
+func (d *watchdog) clear(t timeout) { d.set(t, time.Time{}) }
+
+// postpone moves a deadline to a later time, if it is set.
+func (d *watchdog) postpone(t timeout, deadline time.Time) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.deadlines[t].IsZero() {
+		d.deadlines[t] = deadline
+	}
+}
+
+// disable removes a limit for the rest of the request.
+func (d *watchdog) disable(t timeout) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.deadlines[t], d.disabled[t] = time.Time{}, true
+}
+
+func (d *watchdog) check() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer == nil {
+		return
+	}
+	if c, ok := http1Conn(d.r); ok && c.closed() {
+		d.cancel(nil)
+	}
+	now := time.Now()
+	d.nextCheck = now.Add(disconnectInterval)
+	for t := range numTimeouts {
+		switch deadline := d.deadlines[t]; {
+		case deadline.IsZero():
+		case !deadline.After(now):
+			d.expireLocked(t)
+		case deadline.Before(d.nextCheck):
+			d.nextCheck = deadline
+		}
+	}
+	d.timer.Reset(d.nextCheck.Sub(now))
+}
+
+func (d *watchdog) expireLocked(t timeout) {
+	d.deadlines[t] = time.Time{}
+	if t == instanceTimeout && !d.deadlines[uploadTimeout].IsZero() {
+		t = uploadTimeout // the instance is waiting for the client too
+	}
+	d.cancel(t)
+	if t == downloadTimeout { // writes ignore the context
+		_ = http.NewResponseController(d.w).SetWriteDeadline(longAgo)
+	}
+}
