@@ -1,8 +1,6 @@
 package host
 
 import (
-	"time"
-
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
@@ -103,7 +101,7 @@ func (sv *supervisor) adoptExited(f foundInstance) (err error) {
 func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst := sv.launcher.newInstance(f.rec)
 	inst.proc, inst.adopted = f.proc, true
-	inst.wasLive, inst.lastListening = f.rec.Announced, time.Now()
+	inst.wasLive = f.rec.Announced
 	sv.renewTokenLocked(inst, s.rec.Assignment)
 	sv.instances[f.rec.ID] = inst
 	s.instances = append(s.instances, inst)

@@ -43,7 +43,7 @@ func (sv *supervisor) assign(a service.Assignment) error {
 		return nil
 	}
 	if next.Restarts == 0 {
-		s.backoff, s.notBefore = 0, time.Time{}
+		s.backoff, s.notBefore, s.earlyExits = 0, time.Time{}, 0
 	}
 	next.Restarts = min(next.Restarts, s.rec.Restarts)
 	s.rec = next

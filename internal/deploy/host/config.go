@@ -78,7 +78,7 @@ type Timing struct {
 	BackoffReset        time.Duration // uptime while ready that resets the restart delay (10s)
 	WithdrawTimeout     time.Duration // wait for gateways to stop routing to an instance (15s)
 	PortReuseDelay      time.Duration // before a released port goes to another slot (10m)
-	CheckInterval       time.Duration // between readiness checks of a live instance (1s)
+	CheckInterval       time.Duration // between checks that an instance still listens (1s)
 	Redial              time.Duration // maximum delay before reconnecting (1s)
 	NotListeningTimeout time.Duration // before replacing an instance that stopped listening (30s)
 	CertCheckInterval   time.Duration // between checks for certificates to renew (5s)

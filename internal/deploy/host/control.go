@@ -243,3 +243,12 @@ func (c *controlClient) capacity() *pb.HostCapacity {
 	}
 	return &pb.HostCapacity{FreeBytes: free}
 }
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -12,7 +12,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	inst.stopping, inst.state = true, fleet.InstanceDraining
 	sv.drainSeq++
 	inst.drainSeq = sv.drainSeq
-	if !inst.listenerLost {
+	if inst.failedCheck == "" {
 		inst.detail = ""
 	}
 	inst.liveSince = time.Time{}
@@ -74,7 +74,7 @@ func (sv *supervisor) exceedsDrainLimit(inst *instance) bool {
 	for _, s := range sv.slots {
 		for _, other := range s.instances {
 			a := other.rec.Assignment
-			if a.Service == inst.rec.Assignment.Service && a.Revision != inst.rec.Assignment.Revision && other.drainSeq > inst.drainSeq && !isClosed(other.done) {
+			if a.Service == inst.rec.Assignment.Service && a.Revision != inst.rec.Assignment.Revision && other.drainSeq > inst.drainSeq && other.running() {
 				later[a.Revision] = true
 			}
 		}

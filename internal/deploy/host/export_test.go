@@ -114,7 +114,7 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 	s, t := newSlot(slotRecord{}), Timing{}.withDefaults()
 	var out []time.Duration
 	for _, l := range liveFor {
-		s.recordFailureLocked(l, t)
+		s.recordFailureLocked(&instance{}, l, t)
 		out = append(out, s.backoff)
 	}
 	return out

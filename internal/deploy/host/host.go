@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
@@ -24,7 +25,7 @@ import (
 )
 
 // diskCheckInterval is how often reserved disk space is replenished.
-const diskCheckInterval = 250 * time.Millisecond
+const diskCheckInterval = time.Second
 
 // Host connects the components of the host role, and starts and stops them in order.
 type Host struct {
@@ -83,7 +84,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
-		pending: newPendingReport(),
+		pending: newPendingReport(), probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics),
 	}
 	for name, r := range slots {
 		sv.slots[name] = newSlot(r)

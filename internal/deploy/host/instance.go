@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"net/netip"
 	"sync/atomic"
 	"time"
@@ -15,10 +16,9 @@ import (
 
 // instance tracks one process from launch until cleanup. Its state transitions are:
 //
-//	starting ⇄ live → draining → exited
-//	starting or live → exited (unexpected exit)
-//
-// A live instance that stops listening returns to starting, and is drained after NotListeningTimeout.
+//	starting → live ⇄ unhealthy
+//	any of those → draining → exited
+//	any of those → exited (unexpected exit)
 type instance struct {
 	rec     instanceRecord
 	addr    netip.AddrPort
@@ -39,11 +39,12 @@ type instance struct {
 	detail        string // explains state, for display
 	lastLines     []string
 	selfReport    fleet.SelfReport
-	liveSince     time.Time     // zero means not live
-	lastLiveFor   time.Duration // length of the last live period
-	lastListening time.Time     // when it was last seen listening on addr
-	listenerLost  bool          // it stopped listening and must be replaced
-	hostError     bool          // the launch failed because of the host, not the program
+	liveSince     time.Time        // zero means not live
+	lastLiveFor   time.Duration    // length of the last live period
+	failedCheck   fleet.ExitReason // why it must be replaced, if it must
+	exitReason    fleet.ExitReason // of this process once it has exited, and until then of the previous one
+	earlyExits    int              // copied from the slot
+	hostError     bool             // the launch failed because of the host, not the program
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it
 	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping
@@ -60,8 +61,12 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 		ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
 		Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 	}, inst.wasLive)
-	sv.workers.Go(func() { sv.awaitExit(inst) })
-	sv.workers.Go(func() { sv.runReadinessChecks(inst) })
+	ctx, cancel := context.WithCancel(sv.ctx)
+	sv.workers.Go(func() {
+		defer cancel()
+		sv.awaitExit(inst)
+	})
+	sv.workers.Go(func() { sv.runProbes(ctx, inst) })
 }
 
 // awaitExit waits for the instance to exit and records that. If the host stops first, the instance is
@@ -82,8 +87,12 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	switch {
 	case exit.Detail != "":
 		inst.detail = exit.Detail
-	case !inst.listenerLost: // otherwise, keep the reason why the host stopped it
+	case inst.failedCheck == "": // otherwise, keep the reason why the host stopped it
 		inst.detail = status
+	}
+	inst.exitReason = inst.failedCheck
+	if exit.OutOfMemory {
+		inst.exitReason = fleet.ExitOOMKilled
 	}
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}

@@ -91,7 +91,7 @@ func TestReadiness_RequiresReadyPath(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.Probes.Readiness = fleet.HTTPProbe("/unready")
 	r.assign(t, tmpl)
-	if inst := r.awaitDetail(t, "ready path /unready returned 503"); inst.GetState() != "starting" {
+	if inst := r.awaitDetail(t, "GET /unready returned 503"); inst.GetState() != "starting" {
 		t.Errorf("state = %s, want starting", inst.GetState())
 	}
 }
@@ -315,8 +315,8 @@ func TestReadiness_ReplacesInstanceThatStopsListening(t *testing.T) {
 	first := r.awaitLive(t)
 	get(t, first.GetAddress(), "/close")
 	inst := r.awaitDetail(t, fmt.Sprintf("no longer listens on its PORT %d (last seen listening ", portOf(t, first)))
-	if inst.GetId() != first.GetId() || inst.GetState() != "starting" || inst.GetPid() != first.GetPid() {
-		t.Errorf("report = %v, want the same instance, starting", inst)
+	if inst.GetId() != first.GetId() || inst.GetState() != "unhealthy" || inst.GetPid() != first.GetPid() {
+		t.Errorf("report = %v, want the same instance, unhealthy", inst)
 	}
 	next := r.await(t, "replacement instance", func(inst *pb.InstanceReport) bool {
 		return inst.GetId() != first.GetId() && inst.GetRestarts() == 1 && strings.Contains(inst.GetDetail(), "no longer listens on its PORT")
@@ -335,8 +335,8 @@ func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	inst := r.awaitDetail(t, fmt.Sprintf("process %d is stopped", pid))
-	if inst.GetState() != "starting" || inst.GetId() != first.GetId() {
-		t.Errorf("report = %v, want the same instance, starting", inst)
+	if inst.GetState() != "unhealthy" || inst.GetId() != first.GetId() {
+		t.Errorf("report = %v, want the same instance, unhealthy", inst)
 	}
 	if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 		t.Fatal(err)

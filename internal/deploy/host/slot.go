@@ -25,6 +25,8 @@ type slot struct {
 	instances []*instance
 	backoff   time.Duration // current restart delay
 	notBefore time.Time     // earliest time of the next start
+	// earlyExits counts the consecutive processes that failed before [fleet.StableAfter].
+	earlyExits int
 	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
 	releasePort func()
 }
@@ -42,13 +44,17 @@ func (s *slot) recordExitLocked(inst *instance, liveFor time.Duration, t Timing)
 	if inst.stopping || inst.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
 		return
 	}
-	s.recordFailureLocked(liveFor, t)
+	s.recordFailureLocked(inst, liveFor, t)
 }
 
 // recordFailureLocked counts a restart and schedules it with exponential backoff. The backoff starts
 // over if liveFor, the time that the failed instance had been live, is at least t.BackoffReset.
-func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
+func (s *slot) recordFailureLocked(inst *instance, liveFor time.Duration, t Timing) {
 	s.rec.Restarts++
+	if s.earlyExits++; max(liveFor, inst.lastLiveFor) >= fleet.StableAfter {
+		s.earlyExits = 0
+	}
+	inst.earlyExits = s.earlyExits
 	if liveFor >= t.BackoffReset {
 		s.backoff = 0
 	}
@@ -74,7 +80,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		return s.stopActionLocked(hostStopping)
 	}
 	var current, old *instance
-	running := 0
+	running, portBusy := 0, false // a process that failed a probe must free its port for the next
 	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
 	for i, inst := range s.instances {
 		if !inst.running() {
@@ -87,6 +93,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		other := !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)
 		switch {
 		case inst.stopping:
+			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
 		case inst.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
@@ -96,11 +103,13 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		}
 	}
 	switch {
-	case current != nil && current.listenerLost:
+	case current != nil && current.failedProbe():
+		return slotAction{stop: current, drain: failedProbeDrain, reason: current.detail}
+	case current != nil && current.failedCheck != "":
 		return slotAction{stop: current, drain: drainTimeout(current), reason: current.detail}
 	case exclusive && old != nil:
 		return slotAction{stop: old, drain: drainTimeout(old), reason: "replaced"}
-	case exclusive && current == nil && running > 0:
+	case (exclusive || portBusy) && current == nil && running > 0:
 		return slotAction{} // wait for the old processes to exit
 	case current == nil && running < 2:
 		if wait := s.notBefore.Sub(now); wait > 0 {
@@ -142,6 +151,9 @@ func (s *slot) stopActionLocked(hostStopping bool) slotAction {
 	return slotAction{deleteSlot: len(s.instances) == 0}
 }
 
+// failedProbeDrain is short, because a hung instance does not finish its requests.
+const failedProbeDrain = time.Second
+
 func drainTimeout(inst *instance) time.Duration {
 	return drainTimeoutOrDefault(inst.rec.Assignment.Template.Drain)
 }
@@ -160,8 +172,9 @@ func (sv *supervisor) supervise(s *slot) {
 		action := s.nextActionLocked(sv.closing, time.Now())
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
-			if action.stop.listenerLost {
-				s.recordFailureLocked(action.stop.lastLiveFor, sv.cfg.Timing)
+			if action.stop.failedCheck != "" {
+				sv.probeMetrics.CountRestart(action.stop.failedCheck)
+				s.recordFailureLocked(action.stop, action.stop.lastLiveFor, sv.cfg.Timing)
 			}
 		}
 		if action.deleteSlot && !sv.closing {

@@ -10,7 +10,7 @@ import (
 
 func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *testing.T) {
 	a := service.Assignment{Template: service.Template{Handover: service.HandoverExclusive}}
-	old := &instance{rec: instanceRecord{Assignment: a}, state: fleet.InstanceDraining, listenerLost: true, stopping: true}
+	old := &instance{rec: instanceRecord{Assignment: a}, state: fleet.InstanceDraining, failedCheck: fleet.ExitNotListening, stopping: true}
 	s := newSlot(slotRecord{Assignment: a})
 	s.instances = []*instance{old}
 	if s.nextActionLocked(false, time.Now()).start {

@@ -49,18 +49,23 @@ func (sv *supervisor) startInstance(s *slot) {
 		return
 	}
 	inst.detail = process.NotListeningMessage(inst.rec.Port)
+	inst.earlyExits = s.earlyExits
 	if previous != nil {
+		inst.exitReason = previous.failedCheck
+		if !previous.running() {
+			inst.exitReason = previous.exitReason
+		}
 		inst.lastLines, inst.previousExit, inst.previousLines = previous.lastLines, previous.detail, previous.lastLines
 	}
 	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
 	sv.startMonitoring(inst)
 }
 
-// lastFailedInstance returns the latest instance of the slot's revision that crashed or stopped listening, or
+// lastFailedInstance returns the latest instance of the slot's revision that crashed or failed a check, or
 // nil if there is none.
 func lastFailedInstance(s *slot) *instance {
 	for _, inst := range slices.Backward(s.instances) {
-		if (inst.listenerLost || !inst.running() && !inst.stopping) && sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
+		if (inst.failedCheck != "" || !inst.running() && !inst.stopping) && sameRevisionUID(inst.rec.Assignment, s.rec.Assignment) {
 			return inst
 		}
 	}
@@ -99,7 +104,7 @@ func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	s.releaseReservedPortLocked()
 	previous := s.rec.Port
 	overlaps := slices.ContainsFunc(s.instances, func(inst *instance) bool {
-		return inst.running() && !inst.listenerLost && inst.rec.Port == previous
+		return inst.running() && inst.failedCheck != fleet.ExitNotListening && inst.rec.Port == previous
 	})
 	sv.mu.Unlock()
 	if previous != 0 && !overlaps {
@@ -134,7 +139,7 @@ func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
-	if crashed.stopping || crashed.rec.Port != s.rec.Port {
+	if crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
 		return
 	}
 	s.releaseReservedPortLocked()

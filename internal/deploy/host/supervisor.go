@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
@@ -23,6 +24,8 @@ type supervisor struct {
 	launcher *launcher
 	credits  *credits.Broker
 	bootID   string // the machine's boot ID
+
+	probeMetrics *probes.Metrics
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot

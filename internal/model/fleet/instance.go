@@ -42,6 +42,7 @@ const (
 	ExitStartupProbe  ExitReason = "StartupProbeFailed"
 	ExitLivenessProbe ExitReason = "LivenessProbeFailed"
 	ExitNotListening  ExitReason = "NotListening"
+	ExitOOMKilled     ExitReason = "OOMKilled"
 )
 
 const (
