@@ -281,12 +281,19 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 		inv.out.line("%s", s.GetAccess().GetMessage())
 		return
 	}
+	secure := strings.HasPrefix(url, "https:")
+	if secure && op.tag == "" {
+		inv.out.line("%s", url)
+		return
+	}
 	host := naming.LocalHost(op.service)
 	if op.tag != "" {
 		tagged := op.tag + naming.TagSeparator + host
 		host, url = tagged, strings.Replace(url, host, tagged, 1)
 	}
-	inv.out.line("%s", url)
+	if !secure { // the service's certificate may not cover the tag
+		inv.out.line("%s", url)
+	}
 	info, err := cl.admin.GetInfo(inv.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
 	// The deploy has succeeded, so a failed lookup is not an error.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {

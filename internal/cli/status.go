@@ -26,6 +26,9 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	if len(s.GetHostNames()) > 1 {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
+	for _, c := range s.GetCertificates() {
+		p.line("certificate    %s", c.GetMessage())
+	}
 	p.printHealth(s.GetHealth())
 	applied := "none"
 	if n := s.GetObservedGeneration(); n > 0 {

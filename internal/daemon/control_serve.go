@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
@@ -61,6 +62,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)
 	c.ingest.Register(c.grpc)
+	fairleadv1.RegisterACMEStorageServiceServer(c.grpc, acmestore.New(c.store, c.keyring))
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
 	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
 	handler := c.leaderProxy.Wrap(c.api.Handler())
@@ -116,6 +118,9 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 			continue
 		}
 		c.artifactGC.Collect(ctx)
+		if err := acmestore.New(c.store, c.keyring).DeleteExpired(ctx); err != nil {
+			c.p.log.Warn("cannot delete expired ACME records", "error", err)
+		}
 		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired join tokens", "error", err)
 		}

@@ -116,7 +116,7 @@ func (c *controlRole) wireComponents() {
 	c.api = api.New(api.Config{
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
-		Leader:    status.Reader{Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,

@@ -14,9 +14,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -43,6 +45,9 @@ type gatewayRole struct {
 
 	revocations    revocationWatcher
 	revocationTask *task
+
+	acmeConn    acme.LeaderConn
+	httpsReport func() *routing.HTTPSReport // nil without HTTPS
 }
 
 type gatewayConfig struct {
@@ -67,6 +72,10 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	if err != nil {
 		return nil, err
 	}
+	listeners, err := g.configureListeners(cfg, dir)
+	if err != nil {
+		return nil, err
+	}
 	// The proxy needs both clients, but they need its addresses and directory lock, so it gets
 	// placeholders that are filled in below.
 	routes, views := &struct{ *routeclient.Client }{}, &struct{ *viewclient.Client }{}
@@ -74,7 +83,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
-		Listeners:   listener.Config{Internal: cfg.listeners.InternalListen},
+		Listeners:   listeners,
 		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -87,10 +96,15 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	p.listenAddrs.Store(g.gateway.PublicAddr().String(), nil)
+	for _, kind := range []listener.Kind{listener.HTTP, listener.HTTPS, listener.Internal} {
+		if addr := g.gateway.Addr(kind); addr != nil {
+			p.listenAddrs.Store(addr.String(), nil)
+		}
+	}
 	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
 	g.routes, err = routeclient.Open(routeclient.Config{
-		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
+		HTTPS: g.httpsReport,
+		Name:  cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts, QueuedRequests: g.gateway.Waiting, Validate: gateway.ValidateRoute, Log: p.log,
 	})
@@ -194,6 +208,7 @@ func (g *gatewayRole) stop(deregister bool) error {
 		return g.gateway.Close()
 	}
 	err := g.serveTask.stop()
+	g.acmeConn.Close()
 	if deregister && g.routes.Status().Connected {
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		defer cancel()
@@ -217,6 +232,9 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--host-listen", o.HostListen}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
+	if err := checkListeners(o.Listeners, o.Proxy); err != nil {
+		return err
+	}
 	g, err := openGateway(p, gatewayConfig{
 		Config: joinConfig(identity.Gateway, o.Join), listeners: o.Listeners,
 		public: o.Listen, hostListen: o.HostListen, drainTimeout: o.Drain, proxy: o.Proxy, zone: o.Zone,
@@ -228,6 +246,7 @@ func (Roles) Gateway(ctx context.Context, o options.Gateway) (err error) {
 	return p.joinAndServe(ctx, g.enroller, o.Ops, func(ops string) *task {
 		g.serve(ctx)
 		p.printLine("gateway is up: %s, requests http://%s/, hosts %s, ops http://%s/", o.Name, g.gateway.PublicAddr(), g.gateway.HostAddr(), ops)
+		g.printListeners()
 		return g.serveTask
 	})
 }

@@ -98,6 +98,9 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkControlData(lc.opts.Data, lc.opts.Store); err != nil {
 		return err
 	}
+	if err := checkListeners(lc.opts.Listeners, lc.opts.Proxy); err != nil {
+		return err
+	}
 	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
 }
 
@@ -195,6 +198,7 @@ func (lc *localCluster) isReady() bool {
 func (lc *localCluster) printBanner() {
 	lc.p.printLine("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
 		lc.gateway.gateway.PublicAddr(), lc.control.dialAddr, lc.control.socket.Path, lc.opsAddr, lc.p.Data)
+	lc.gateway.printListeners()
 	if len(lc.opts.Zones) > 1 {
 		lc.p.printLine("zones %s", strings.Join(lc.opts.Zones, ", "))
 	}

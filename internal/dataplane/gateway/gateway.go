@@ -59,7 +59,7 @@ func New(cfg Config) (*Gateway, error) {
 	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if g.public, err = listener.Open(cfg.Public, cfg.Listeners); err != nil {
+	if g.public, err = listener.Open(cfg.Public, cfg.Listeners, cfg.TrustedProxies); err != nil {
 		return nil, errors.Join(err, g.dirLock.Close())
 	}
 	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
@@ -50,6 +51,8 @@ type Config struct {
 	ConnectedHosts func() []string
 	// QueuedRequests, if set, returns the number of queued requests per service, for heartbeats.
 	QueuedRequests func() map[string]int
+	// HTTPS, if set, returns the state of the certificates, which is sent when the pointer changes.
+	HTTPS func() *routing.HTTPSReport
 	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.
 	Validate func(routetable.Route) error
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.

@@ -17,6 +17,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -52,6 +53,7 @@ type session struct {
 	applied           bool            // a table was applied on this stream
 	accepted          chan struct{}   // closed when the server accepts the stream
 	pendingDeregister *deregistration // written by the sender; read after it exits
+	sentHTTPS         *routing.HTTPSReport
 }
 
 // runStream runs one stream until it closes, and reports whether a table was applied.
@@ -118,10 +120,26 @@ func (s *session) sendLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if s.stream.Send(m) != nil {
+		if s.sendHTTPSReport() != nil || s.stream.Send(m) != nil {
 			return
 		}
 	}
+}
+
+// sendHTTPSReport sends the state of the certificates if it has changed. It precedes acknowledgements,
+// so that the leader knows a service's HTTPS URL when its deploy finishes.
+func (s *session) sendHTTPSReport() error {
+	if s.client.cfg.HTTPS == nil {
+		return nil
+	}
+	report := s.client.cfg.HTTPS()
+	if report == s.sentHTTPS {
+		return nil
+	}
+	s.sentHTTPS = report
+	m := s.client.heartbeatMessage()
+	m.GetHeartbeat().Https = wire.HTTPSReportProto(report)
+	return s.stream.Send(m)
 }
 
 func (s *session) receiveLoop(ctx context.Context) error {

@@ -118,6 +118,16 @@ func URL(host string, port uint16) string {
 	return fmt.Sprintf("http://%s:%d/", host, port)
 }
 
+// HTTPSURL returns the HTTPS URL for a host name and gateway port. Port 443 is omitted.
+func HTTPSURL(host string, port uint16) string {
+	return strings.TrimSuffix(fmt.Sprintf("https://%s:%d", host, port), ":443") + "/"
+}
+
+// IsLocalHost reports whether host is localhost or a name under it.
+func IsLocalHost(host string) bool {
+	return host == LocalDomain || strings.HasSuffix(host, "."+LocalDomain)
+}
+
 // InputError describes invalid user input and how to correct it. The rejected request has no effect.
 type InputError struct {
 	Problem string // e.g. `service name "Hello" is not a DNS label`

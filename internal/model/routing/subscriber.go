@@ -148,6 +148,8 @@ type GatewayState struct {
 	ConnectedHosts []string
 	// Waiting counts queued requests by service, as last reported.
 	Waiting map[string]int
+	// HTTPS is nil unless the gateway has reported an HTTPS listener.
+	HTTPS *HTTPSReport
 }
 
 // SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.

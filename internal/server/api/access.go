@@ -1,9 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -29,7 +32,20 @@ func (a *accessReader) lookup(ctx context.Context, name string) (url string, acc
 // describe explains a decision. url is empty unless public listeners serve the service.
 func (a *accessReader) describe(decision exposure.Access) (url string, access *fairleadv1.Condition) {
 	if decision.Visibility == routetable.Public {
-		url = a.publicURL(naming.LocalHost(decision.Service))
+		url = cmp.Or(a.https(decision.Service).URL, a.publicURL(naming.LocalHost(decision.Service)))
 	}
 	return url, conditionProto(decision.Condition())
+}
+
+func (a *accessReader) https(service string) explain.HTTPS {
+	return explain.DescribeHTTPS(service, a.gateways.States(), time.Now())
+}
+
+// httpsSections returns the section that explains a service's certificates, if it has any.
+func (a *accessReader) httpsSections(service string) []*fairleadv1.ExplainSection {
+	https := a.https(service)
+	if lines := conditionsProto(https.Alerts, https.States); len(lines) > 0 {
+		return []*fairleadv1.ExplainSection{{Title: "https", Lines: lines}}
+	}
+	return nil
 }

@@ -42,6 +42,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
+	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	for _, section := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
 	}
@@ -66,6 +67,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 	if len(findings) > 0 {
 		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
 	}
+	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	return out, nil
 }
 

@@ -62,6 +62,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
+	https := a.access.https(name)
+	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
 	out.Revisions = revisionsProto(revisions, catalog)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)

@@ -3,8 +3,10 @@ package status
 
 import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -14,8 +16,9 @@ import (
 type Reader struct {
 	*leader.Elector
 	*controller.Controller
-	Store     store.Store
-	Discovery *engine.Engine
+	Store         store.Store
+	Discovery     *engine.Engine
+	GatewayStates func() []routing.GatewayState
 }
 
 // ServiceAlerts returns a service's deployment and discovery alerts.
@@ -26,6 +29,7 @@ func (r Reader) ServiceAlerts(name string) []alert.Alert {
 // Alerts returns the alerts that concern the whole cluster or this replica.
 func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
+	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !r.Leading() {

@@ -1,13 +1,15 @@
 // Package listener opens the addresses on which a gateway accepts requests, and connects them to one
-// HTTP server.
+// HTTP server. It terminates TLS and the PROXY protocol, and redirects HTTP to HTTPS.
 package listener
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 )
 
 // Kind identifies one of a gateway's listeners. It is used as a metric label.
@@ -16,24 +18,46 @@ type Kind string
 // The kinds of listener.
 const (
 	HTTP     Kind = "requests"
+	HTTPS    Kind = "https"
 	Internal Kind = "internal"
 )
+
+// Certificates supplies the certificates of the HTTPS listener.
+type Certificates interface {
+	// Start is called with the listener's address before its first connection. The certificates are
+	// kept up to date until stop is called.
+	Start(addr *net.TCPAddr) (stop func())
+	TLSConfig() *tls.Config
+	// Covers reports whether there is an unexpired certificate for a host name.
+	Covers(host string) bool
+	// ServeChallenge responds to r and returns true if r is a pending ACME challenge.
+	ServeChallenge(w http.ResponseWriter, r *http.Request) bool
+}
 
 // Config selects the optional listeners. Port 0 in an address picks a free port.
 type Config struct {
 	// Internal, if set, is a plain-text address that also reaches services that are not public.
 	Internal string
+	// HTTPS, if set, is the TLS address. It requires Certificates.
+	HTTPS        string
+	Certificates Certificates
+	// Redirect sends public HTTP requests to HTTPS if their host name has a certificate.
+	Redirect bool
+	// ProxyProtocol lets trusted proxies send a PROXY header to the HTTP and HTTPS listeners.
+	ProxyProtocol bool
 }
 
 // Set is a gateway's open listeners.
 type Set struct {
+	cfg       Config
+	trusted   networks
 	listeners map[Kind]net.Listener
 }
 
 // Open listens for plain HTTP on httpAddr, and on the addresses in cfg.
-func Open(httpAddr string, cfg Config) (*Set, error) {
-	s := &Set{listeners: map[Kind]net.Listener{}}
-	for kind, addr := range map[Kind]string{HTTP: httpAddr, Internal: cfg.Internal} {
+func Open(httpAddr string, cfg Config, trustedProxies []netip.Prefix) (*Set, error) {
+	s := &Set{cfg: cfg, trusted: trustedProxies, listeners: map[Kind]net.Listener{}}
+	for kind, addr := range map[Kind]string{HTTP: httpAddr, HTTPS: cfg.HTTPS, Internal: cfg.Internal} {
 		if addr == "" && kind != HTTP {
 			continue
 		}
@@ -64,14 +88,28 @@ func (s *Set) Close() error {
 }
 
 // Serve runs srv on every listener, and returns the first error from [http.Server.Serve]. It replaces
-// srv.BaseContext. The function wrap is applied to each TCP listener.
+// srv.BaseContext and wraps srv.Handler. The function wrap is applied to each TCP listener.
+//
+// A connection's address methods wait for its PROXY header, so srv must not call them from
+// ConnContext, or from ConnState for a new connection.
 func (s *Set) Serve(srv *http.Server, wrap func(l net.Listener, name string) net.Listener) error {
 	srv.BaseContext = func(l net.Listener) context.Context {
 		return context.WithValue(context.Background(), kindKey{}, l.(kindListener).kind)
 	}
+	if addr, ok := s.Addr(HTTPS).(*net.TCPAddr); ok {
+		stop := s.cfg.Certificates.Start(addr)
+		defer stop()
+		srv.Handler = s.interceptPlainHTTP(srv.Handler, addr.Port)
+	}
 	errs := make(chan error, len(s.listeners))
 	for kind, l := range s.listeners {
 		l = wrap(l, string(kind))
+		if s.cfg.ProxyProtocol && kind != Internal {
+			l = proxyListener{l, s.trusted}
+		}
+		if kind == HTTPS {
+			l = tls.NewListener(l, s.cfg.Certificates.TLSConfig())
+		}
 		go func() { errs <- srv.Serve(kindListener{l, kind}) }()
 	}
 	return <-errs

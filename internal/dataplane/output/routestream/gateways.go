@@ -108,6 +108,9 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	if m == nil || m.stream != gs {
 		return
 	}
+	if report := b.GetHttps(); report != nil {
+		m.state.HTTPS = wire.HTTPSReport(report)
+	}
 	m.state.Waiting = nil
 	for _, w := range b.GetWaiting() {
 		if m.state.Waiting == nil {

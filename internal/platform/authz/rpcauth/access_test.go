@@ -51,7 +51,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
 		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Subject(identity.Gateway):  "RouteService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
+		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
 		Subject(identity.Operator): "ServiceAPIService SecretAPIService AdminAPIService DiscoveryAPIService ExposureAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},

@@ -1,0 +1,77 @@
+package daemon
+
+import (
+	"cmp"
+	"path/filepath"
+	"slices"
+
+	"github.com/caddyserver/certmagic"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/https"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// checkListeners validates the options, files and addresses of a gateway's optional listeners.
+func checkListeners(o options.Listeners, proxy options.Proxy) error {
+	if err := o.Check(proxy); err != nil {
+		return errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if _, err := newCertificateManager(o, https.Config{}, acme.Config{}); err != nil {
+		return err
+	}
+	flags := []listenFlag{{"--https", o.HTTPS}, {"--internal-listen", o.InternalListen}}
+	return checkListenable(slices.DeleteFunc(flags, func(f listenFlag) bool { return f.address == "" })...)
+}
+
+// newCertificateManager completes the two configurations from o. It only reads files.
+func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg acme.Config) (_ *https.Manager, err error) {
+	if o.ACMEEmail != "" {
+		acmeCfg.Email, acmeCfg.RootsFile = o.ACMEEmail, o.ACMECARoot
+		acmeCfg.CA = cmp.Or(o.ACMECA, certmagic.LetsEncryptProductionCA)
+		if cfg.ACME, err = acme.New(acmeCfg); err != nil {
+			return nil, errcode.Wrap(errcode.Invalid, "check --acme-email, --acme-ca and --acme-ca-root", err)
+		}
+	}
+	for i, cert := range o.TLSCerts {
+		cfg.Files = append(cfg.Files, https.KeyPair{CertFile: cert, KeyFile: o.TLSKeys[i]})
+	}
+	m, err := https.New(cfg)
+	const hint = "--tls-cert needs a current PEM certificate chain, and --tls-key its unencrypted private key"
+	return m, errcode.Wrap(errcode.Invalid, hint, err)
+}
+
+// configureListeners returns the configuration of the optional listeners. For HTTPS it also sets
+// g.httpsReport.
+func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listener.Config, error) {
+	o := cfg.listeners
+	out := listener.Config{
+		Internal: o.InternalListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
+	}
+	if o.HTTPS == "" {
+		return out, nil
+	}
+	g.acmeConn.Leader = func() string { return g.routes.Status().Server }
+	g.acmeConn.Dial = controlDialOptions(g.keys, cfg.Servers)
+	log := g.p.log.With("component", "https")
+	certs, err := newCertificateManager(o,
+		https.Config{Hosts: func() map[string]string { return g.gateway.PublicHosts() }, Log: log},
+		acme.Config{Dir: filepath.Join(dir, "certificates"), Storage: acme.NewStorage(&g.acmeConn), Log: log})
+	if err != nil {
+		return out, err
+	}
+	out.Certificates, g.httpsReport = certs, certs.Refresh
+	return out, g.p.ops.Registry().Register(certs)
+}
+
+// printListeners prints the addresses of the optional listeners.
+func (g *gatewayRole) printListeners() {
+	if addr := g.gateway.Addr(listener.HTTPS); addr != nil {
+		g.p.printLine("HTTPS requests: https://%s/", addr)
+	}
+	if addr := g.gateway.Addr(listener.Internal); addr != nil {
+		g.p.printLine("internal requests: http://%s/", addr)
+	}
+}

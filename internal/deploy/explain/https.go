@@ -1,0 +1,91 @@
+package explain
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+)
+
+// expiryWarning is how long before a certificate file expires that an alert is raised.
+const expiryWarning = 7 * 24 * time.Hour
+
+// HTTPS is the state of a service's certificates on the connected gateways.
+type HTTPS struct {
+	// URL uses a host name that has a valid certificate on every gateway that reports the name. It is
+	// empty if there is no such name.
+	URL    string
+	States alert.List // host names that need no action
+	Alerts alert.List
+}
+
+// DescribeHTTPS combines the gateways' reports about a service. Gateways that agree share one line.
+func DescribeHTTPS(service string, gateways []routing.GatewayState, now time.Time) (out HTTPS) {
+	var certs []routing.HostCertificate
+	reporters := map[routing.HostCertificate][]string{}
+	ports, unusable := map[string]uint16{}, map[string]bool{}
+	for _, g := range gateways {
+		if !g.Connected || g.HTTPS == nil {
+			continue
+		}
+		for _, c := range g.HTTPS.Certificates {
+			if c.Service != service {
+				continue
+			}
+			if reporters[c] == nil {
+				certs = append(certs, c)
+			}
+			reporters[c] = append(reporters[c], g.Name)
+			ports[c.Host] = cmp.Or(ports[c.Host], g.HTTPS.Port)
+			unusable[c.Host] = unusable[c.Host] || !now.Before(c.NotAfter) || strings.HasPrefix(c.Host, "*")
+		}
+	}
+	urlHost := ""
+	for _, c := range certs {
+		out.add(c, reporters[c], now)
+		if !unusable[c.Host] && (urlHost == "" || naming.IsLocalHost(urlHost)) {
+			urlHost, out.URL = c.Host, naming.HTTPSURL(c.Host, ports[c.Host])
+		}
+	}
+	return out
+}
+
+func (h *HTTPS) add(c routing.HostCertificate, gateways []string, now time.Time) {
+	add := func(list *alert.List, reason alert.Reason, template string, values ...any) {
+		a := alert.New(reason, "{host} on {gateways}: ", c.Host, gateways).Append(template, values...)
+		*list = append(*list, a.AppendIf(c.Error != "", " Last error: {error}", c.Error))
+	}
+	switch missing := c.NotAfter.IsZero(); {
+	case missing && c.Error != "":
+		add(&h.Alerts, "CertificateIssuanceFailed",
+			"cannot obtain a certificate. Check that the name leads to a gateway on port 80 or 443.")
+	case missing && c.ACME:
+		add(&h.States, "CertificatePending", "obtaining a certificate.")
+	case missing:
+		add(&h.States, "CertificateMissing", "no certificate. To serve HTTPS, add one with --tls-cert.")
+	case !now.Before(c.NotAfter):
+		add(&h.Alerts, "CertificateExpired", "the certificate expired at {expires}.", c.NotAfter)
+	case c.Error != "":
+		add(&h.Alerts, "CertificateRenewalFailed",
+			"cannot update the certificate, which expires at {expires}.", c.NotAfter)
+	case !c.ACME && c.NotAfter.Sub(now) < expiryWarning:
+		add(&h.Alerts, "CertificateExpiring",
+			"the certificate expires at {expires}. Replace its files.", c.NotAfter)
+	default:
+		add(&h.States, "CertificateReady", "valid until {expires}.", c.NotAfter)
+	}
+}
+
+// CertificateFileAlerts returns an alert for each gateway that cannot reload its certificate files.
+func CertificateFileAlerts(gateways []routing.GatewayState) (out alert.List) {
+	for _, g := range gateways {
+		if g.Connected && g.HTTPS != nil && g.HTTPS.ReloadError != "" {
+			out.Add("CertificateReloadFailed", "Gateway {gateway} keeps its previous certificate "+
+				"until the files are corrected: {error}", g.Name, g.HTTPS.ReloadError)
+		}
+	}
+	return out
+}

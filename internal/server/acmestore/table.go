@@ -1,0 +1,100 @@
+package acmestore
+
+import (
+	"context"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+const (
+	kindItem  = "acmeitem"
+	kindLock  = "acmelock"
+	kindUsage = "acmeusage" // one record for each of the other kinds, named after it
+
+	maxRecords = 10_000 // of each kind
+	pageSize   = 200
+)
+
+// record is a stored item or lock.
+type record struct {
+	Sealed  []byte    `json:"sealed,omitempty"`
+	Holder  string    `json:"holder,omitempty"`
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+func (r record) expired() bool { return !r.Expires.IsZero() && time.Now().After(r.Expires) }
+
+type usage struct {
+	Records int `json:"records"`
+}
+
+// table reads and writes records. It counts them in the same transactions to enforce a limit.
+type table struct {
+	store store.Store
+	limit int
+}
+
+// get returns a record and its version, which are both zero if it does not exist.
+func (t table) get(ctx context.Context, kind, name string) (record, uint64, error) {
+	if name == "" || len(name) > maxKeyBytes {
+		return record{}, 0, errcode.New(errcode.Invalid, "", "a key must have 1 to %d bytes", maxKeyBytes)
+	}
+	r, version, _, err := records.Get[record](ctx, t.store, kind, name)
+	return r, version, err
+}
+
+// replaceIf atomically replaces a record if it satisfies cond, and reports whether it did. A nil next
+// deletes the record.
+func (t table) replaceIf(ctx context.Context, kind, name string, cond func(record) bool, next *record) (bool, error) {
+	for {
+		current, version, err := t.get(ctx, kind, name)
+		if err != nil || !cond(current) {
+			return false, err
+		}
+		if err := t.write(ctx, kind, name, version, next); store.AsConflict(err) == nil {
+			return err == nil, err
+		}
+	}
+}
+
+func (t table) write(ctx context.Context, kind, name string, version uint64, next *record) error {
+	used, usageVersion, _, err := records.Get[usage](ctx, t.store, kindUsage, kind)
+	if err != nil {
+		return err
+	}
+	var tx records.Tx
+	switch exists := version != 0; {
+	case exists && next == nil:
+		tx.Delete(kind, name, version)
+		tx.Put(kindUsage, kind, usageVersion, usage{used.Records - 1})
+	case exists:
+		tx.Put(kind, name, version, next)
+	case next == nil:
+		return nil
+	case used.Records >= t.limit:
+		return errcode.New(errcode.Exhausted, "", "the limit of %d ACME records is reached", t.limit)
+	default:
+		tx.Put(kind, name, 0, next)
+		tx.Put(kindUsage, kind, usageVersion, usage{used.Records + 1})
+	}
+	return tx.Commit(ctx, t.store)
+}
+
+// scan visits the documents whose names have a prefix, in order, until visit returns an error.
+func (t table) scan(ctx context.Context, kind, prefix string, visit func(store.Document) error) error {
+	for q := (store.Query{Kind: kind, Prefix: prefix, Limit: pageSize}); ; {
+		docs, _, err := t.store.List(ctx, q)
+		for _, d := range docs {
+			if err := visit(d); err != nil {
+				return err
+			}
+			q.After = d.Name
+		}
+		if err != nil || len(docs) < pageSize {
+			return err
+		}
+	}
+}
