@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -83,6 +84,7 @@ func wrapUnavailable(err error) error {
 }
 
 type upCmd struct {
+	instanceFlags
 	storeFlag
 	minReadyFlag
 	artifactsFlag
@@ -104,6 +106,7 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
+		Instances: cmd.instanceOptions(false),
 		Listeners: options.Listeners(cmd.listenerFlags),
 		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
@@ -168,6 +171,7 @@ func (cmd *gatewayCmd) Run(c *invocation) error {
 }
 
 type hostCmd struct {
+	instanceFlags
 	joinFlags
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
 	Advertise     string        `name:"advertise" placeholder:"IP" default:"127.0.0.1" help:"IP address at which gateways reach this host's instances. Default: ${default}."`
@@ -179,7 +183,8 @@ type hostCmd struct {
 
 func (cmd *hostCmd) Run(c *invocation) error {
 	return c.env.Roles.Host(c.ctx, options.Host{
-		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, DrainTimeout: cmd.DrainTimeout,
+		Instances: cmd.instanceOptions(os.Geteuid() == 0),
+		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, DrainTimeout: cmd.DrainTimeout,
 	})
 }
 

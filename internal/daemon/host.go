@@ -29,6 +29,7 @@ type hostRole struct {
 
 type hostConfig struct {
 	enroll.Config
+	options.Instances
 	zone          string
 	advertise     netip.Addr    // address at which gateways reach the instances
 	keepInstances bool          // leave instances running on shutdown
@@ -45,6 +46,8 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: controlDialOptions(h.keys, cfg.Servers),
 		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
+		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes,
+		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last),
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))
@@ -91,8 +94,8 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	h, err := openHost(p, hostConfig{
-		Config: joinConfig(identity.Host, o.Join),
-		zone:   o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
+		Config: joinConfig(identity.Host, o.Join), Instances: o.Instances,
+		zone: o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
 	})
 	if err != nil {
 		return err

@@ -148,7 +148,8 @@ func (lc *localCluster) open() error {
 	}
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, hostConfig{
-			Config: member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+			Instances: lc.opts.Instances,
+			Config:    member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err

@@ -57,9 +57,20 @@ type ControlPlane struct {
 	ReconnectFloor int
 }
 
+// Instances contains the options shared by `fairlead up` and `fairlead host`.
+type Instances struct {
+	UIDs        Range // user IDs to give to services; if zero, they run as the host's user
+	Ports       Range // zero selects the default
+	MemoryBytes int64 // the total that instances may reserve; zero means all of the machine's memory
+}
+
+// Range is an inclusive range of IDs or ports.
+type Range struct{ First, Last uint32 }
+
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
 	Process
+	Instances
 	Listeners
 	ControlPlane
 	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
@@ -98,6 +109,7 @@ type Gateway struct {
 // Host configures `fairlead host`.
 type Host struct {
 	Process
+	Instances
 	Join
 	Zone          string
 	Ops           string // listen address for health checks and metrics

@@ -106,6 +106,21 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 	return nil
 }
 
+// stopAll saves a request to stop every slot, without waiting for the instances to stop.
+func (sv *supervisor) stopAll(reason string) {
+	sv.mu.Lock()
+	var stops []service.Stop
+	for id, s := range sv.slots {
+		stops = append(stops, service.Stop{Slot: id, RevisionUID: s.rec.Assignment.RevisionUID, Reason: reason})
+	}
+	sv.mu.Unlock()
+	for _, st := range stops {
+		if err := sv.stopSlot(st); err != nil {
+			sv.log.Error("cannot stop a slot", "slot", st.Slot, "error", err)
+		}
+	}
+}
+
 // sameRevisionUID reports whether two assignments are for the same revision. Names are not enough,
 // because a recreated service reuses them.
 func sameRevisionUID(a, b service.Assignment) bool { return a.RevisionUID == b.RevisionUID }

@@ -29,6 +29,11 @@ type Config struct {
 	// used only when the host runs as root. The default is /var/tmp/fairlead-ID, where ID is the state
 	// directory's random ID.
 	UserDir string
+	// UIDFirst and UIDLast are the range from which each service gets its own user ID, which requires
+	// root. If they are zero, instances run as the host's user unless their template names another.
+	UIDFirst, UIDLast uint32
+	// MemoryBytes is the memory that instances may reserve in total. The default is all of the machine's.
+	MemoryBytes int64
 
 	// Control lists control-plane addresses, tried in order. If empty, the host only runs its stored
 	// assignments.
@@ -91,6 +96,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.Dir == "" {
 		return c, errcode.New(errcode.Invalid, "", "cannot create host %q: a state directory is required", c.Name)
+	}
+	if c.UIDFirst != 0 && os.Geteuid() != 0 {
+		return c, errcode.New(errcode.Invalid, "run as root, or omit --isolate", "cannot run services as separate users without root")
 	}
 	var err error
 	if c.Dir, err = filepath.Abs(c.Dir); err != nil {

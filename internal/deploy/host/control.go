@@ -36,6 +36,7 @@ type controlClient struct {
 	shutdown   shutdownState
 
 	slots       slotManager
+	sandbox     *sandbox
 	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
 	setGateways func(addresses map[string]string) error
 	setRelays   func(addresses []string)
@@ -47,6 +48,7 @@ type slotManager interface {
 	// assign starts or updates the slot that the assignment names.
 	assign(service.Assignment) error
 	stopSlot(service.Stop) error
+	stopAll(reason string)
 	fullReport() *pb.HostReport
 	// deltaReport returns the changes since the last report, or nil if there are none.
 	deltaReport() *pb.HostReport
@@ -77,6 +79,12 @@ func (c *controlClient) run() {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := c.runSession(addr, &outage)
 		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
+			return
+		}
+		if errcode.HasReason(err, errcode.ReasonRevoked) {
+			// The instances get no traffic any more, and may already have been replaced elsewhere.
+			c.log.Error("this host was retired or revoked; stopping its instances", "error", err)
+			c.slots.stopAll("the host was retired or revoked")
 			return
 		}
 		if now := time.Now(); outage.RecordFailure(now) {
@@ -224,8 +232,10 @@ func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byt
 // minFreeBytes is the free disk space that a host needs to accept new instances.
 const minFreeBytes = 16 << 20
 
-// capacity returns the host's free disk space and any reason why it cannot accept new instances.
-func (c *controlClient) capacity() *pb.HostCapacity {
+func (c *controlClient) capacity() *pb.HostCapacity { return c.sandbox.describe(c.diskCapacity()) }
+
+// diskCapacity returns the host's free disk space and any reason why it cannot accept new instances.
+func (c *controlClient) diskCapacity() *pb.HostCapacity {
 	if err := c.dir.Health(); err != nil {
 		return &pb.HostCapacity{UnschedulableReason: err.Error()}
 	}

@@ -27,6 +27,9 @@ import (
 // diskCheckInterval is how often reserved disk space is replenished.
 const diskCheckInterval = time.Second
 
+// oomCheckInterval is how often running instances are checked for out-of-memory kills.
+const oomCheckInterval = 5 * time.Second
+
 // Host connects the components of the host role, and starts and stops them in order.
 type Host struct {
 	cfg          Config
@@ -81,6 +84,7 @@ func (h *Host) assemble(cfg Config) error {
 
 	l := &launcher{cfg: cfg, dir: h.dir, hostID: hostID, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
+	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
@@ -101,7 +105,7 @@ func (h *Host) assemble(cfg Config) error {
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
-		slots: sv, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
+		slots: sv, sandbox: l.sandbox, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
@@ -167,6 +171,7 @@ func (h *Host) startMaintenance() {
 		})
 	}
 	timing := h.cfg.Timing
+	every(oomCheckInterval, h.supervisor.killAfterOOM)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, digests := h.supervisor.resourcesInUse()

@@ -79,6 +79,7 @@ func (sv *supervisor) awaitExit(inst *instance) {
 
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.
 func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
+	exit = sv.launcher.sandbox.checkOOM(&inst.rec, exit)
 	status := exit.String()
 	lines := inst.output.LastLines(20)
 	sv.mu.Lock()

@@ -42,6 +42,7 @@ type launcher struct {
 	dir         *statedir.Dir
 	hostID      string // the state directory's random ID
 	processes   driver.Driver
+	sandbox     *sandbox
 	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
@@ -105,9 +106,9 @@ func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 
 // start creates a recorded instance's files and starts it. The caller must call cleanup eventually,
 // even on error.
-func (l *launcher) start(ctx context.Context, inst *instance, user *driver.User) (err error) {
+func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	spec := driver.Spec{
-		Ref: l.ref(inst.rec), Env: l.environment(inst.rec), User: user,
+		Ref: l.ref(inst.rec), Env: l.environment(inst.rec), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
 		LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
 	}
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
@@ -120,6 +121,9 @@ func (l *launcher) start(ctx context.Context, inst *instance, user *driver.User)
 		recipient := inst.rec.certRecipient()
 		l.certs.Install(ctx, recipient)
 		spec.Mounts = append(spec.Mounts, driver.Mount{Source: recipient.CertDir(), Target: recipient.CertDir()})
+	}
+	if err := l.sandbox.createCgroup(inst.rec); err != nil {
+		return err
 	}
 	if inst.proc, err = l.driverFor(spec.Template).Start(ctx, spec); err != nil {
 		return err
@@ -134,7 +138,7 @@ func (l *launcher) cleanup(r instanceRecord) error {
 	if err := l.driverFor(ref.Template).Cleanup(ref); err != nil {
 		return err
 	}
-	return errors.Join(removeTree(ref.Dir), removeTree(ref.StateDir))
+	return errors.Join(r.Cgroup.Remove(), removeTree(ref.Dir), removeTree(ref.StateDir))
 }
 
 // environment returns the template's variables and those that the host sets, which take precedence.

@@ -10,6 +10,8 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
@@ -23,6 +25,7 @@ const (
 	dirShims      = "shims"
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
+	dirUsers      = "users"
 	dirIdentities = "identities"
 	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"
@@ -58,7 +61,9 @@ type instanceRecord struct {
 	Assignment service.Assignment `json:"assignment"` // at the time of launch
 	Restarts   int                `json:"restarts"`
 	Port       int                `json:"port"`
-	Dir        string             `json:"dir,omitempty"` // deleted with the instance
+	Dir        string             `json:"dir,omitempty"`  // deleted with the instance
+	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
+	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
 	// Announced is true if gateways may know about the instance.
 	Announced bool   `json:"offered,omitempty"`
 	Boot      string `json:"boot"`          // the machine's boot ID at launch
@@ -96,5 +101,5 @@ func loadHostID(dir *statedir.Dir) (string, error) {
 func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
 
 func (r *instanceRecord) certRecipient() certs.Instance {
-	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Dir, User: r.Assignment.Template.User}
+	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Dir, User: r.User}
 }

@@ -80,21 +80,21 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	if err := sv.launcher.checkTemplate(t); err != nil {
 		return failed(err)
 	}
-	user, err := process.LookupUser(t.User)
+	err := sv.launcher.sandbox.confine(&r)
 	if err != nil {
 		return failed(err)
 	}
 	if r.Port, err = sv.claimPort(s, r); err != nil {
 		return failed(err)
 	}
-	if r.Dir, err = sv.launcher.instanceDir(r.ID, user); err != nil {
+	if r.Dir, err = sv.launcher.instanceDir(r.ID, r.User); err != nil {
 		return failed(err)
 	}
 	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
 		return failed(err)
 	}
 	inst := sv.launcher.newInstance(r)
-	return inst, sv.launcher.start(sv.ctx, inst, user)
+	return inst, sv.launcher.start(sv.ctx, inst)
 }
 
 // claimPort claims the port for a slot's next process. It reuses the previous port if that is free,

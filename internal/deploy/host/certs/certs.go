@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -42,8 +42,8 @@ const (
 // Instance identifies a process on this host that needs a copy of its service's certificate.
 type Instance struct {
 	ID, Service string
-	Dir         string // the instance's own directory; empty if it has none
-	User        string // empty means the host's user
+	Dir         string       // the instance's own directory; empty if it has none
+	User        *driver.User // nil means the host's user
 }
 
 // CertDir returns the directory that holds the instance's copy of the certificate.
@@ -90,12 +90,8 @@ func (m *Manager) copyToInstance(inst Instance) error {
 	if err != nil || inst.Dir == "" {
 		return err
 	}
-	user, err := process.LookupUser(inst.User)
-	if err != nil {
-		return err
-	}
 	files.Managed = true
-	if user != nil {
+	if user := inst.User; user != nil {
 		files.Owner = &credential.Owner{UID: int(user.Credential.Uid), GID: int(user.Credential.Gid)}
 	}
 	return files.Write(inst.CertDir())

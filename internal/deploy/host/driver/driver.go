@@ -87,7 +87,8 @@ const EnvInstance = "FAIRLEAD_INSTANCE"
 
 // User is an account on the host.
 type User struct {
-	Home       string
+	Name       string
+	Home       string // empty if the account has no home directory
 	Credential *syscall.Credential
 }
 

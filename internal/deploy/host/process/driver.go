@@ -78,6 +78,7 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 	env := map[string]string{"PATH": d.Path, "HOME": work, "TMPDIR": temp, "LANG": cmp.Or(os.Getenv("LANG"), "C.UTF-8")}
 	if spec.User != nil {
 		cmd.Credential, env["HOME"] = spec.User.Credential, cmp.Or(spec.User.Home, work)
+		env["USER"], env["LOGNAME"] = spec.User.Name, spec.User.Name
 	}
 	maps.Copy(env, spec.Env)
 	cmd.Env = FormatEnv(env)

@@ -47,7 +47,7 @@ func LookupUser(name string) (*driver.User, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read user %q: %w", name, err)
 	}
-	return &driver.User{Home: u.HomeDir, Credential: cred}, nil
+	return &driver.User{Name: u.Username, Home: u.HomeDir, Credential: cred}, nil
 }
 
 // MakeUserInstancesDir creates the parent directory for instances that run as other users, who can only

@@ -47,7 +47,7 @@ type Reservation struct {
 	Service      string
 	Slots        []Slot
 	BytesPerSlot int64
-	// Preemptible is set if the revision neither has traffic nor is about to get it. It then does not
+	// Preemptible is set for a standby revision, which runs only to make a rollback fast. It does not
 	// block placement, and is stopped if its memory is needed.
 	Preemptible bool
 }
@@ -62,12 +62,14 @@ func (rs Reservations) Set(r Revision, preemptible bool) {
 	}
 }
 
-// AddService records the placement of each of a service's revisions.
+// AddService records the placement of a service's revisions, except those that are being stopped.
 func (rs Reservations) AddService(s *Snapshot) {
 	for _, doc := range s.Revisions {
-		if r := doc.Value; len(r.Slots) > 0 {
-			needed := r.State == RevisionPending || s.Catalog.Value.Referenced(r.Name) || s.Desired.Value.TargetsRevision(r.Name)
-			rs.Set(r, !needed)
+		switch r, catalog := doc.Value, s.Catalog.Value; {
+		case r.State == RevisionPending || catalog.Referenced(r.Name) || s.Desired.Value.TargetsRevision(r.Name):
+			rs.Set(r, false)
+		case r.Name == catalog.Warm:
+			rs.Set(r, true)
 		}
 	}
 }

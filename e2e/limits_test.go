@@ -1,0 +1,66 @@
+//go:build privileged
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestLimits_AreEnforced(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	up := w.up("--min-ready", "100ms")
+
+	// Only a child process exceeds the limit, but the whole instance is restarted.
+	trigger := w.data + "/allocate"
+	w.must("deploy", "hog", "--memory", "64Mi", "--", "sh", "-c",
+		fmt.Sprintf("(until rm %s 2>/dev/null; do sleep 0.1; done; head -c 500M /dev/zero | tail) & exec %s", trigger, testapp))
+	if err := os.WriteFile(trigger, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the status reports the out-of-memory kill", func() bool {
+		return strings.Contains(w.must("status", "hog", "-o", "json").stdout, `"OOMKilled"`)
+	})
+
+	forks := "for i in $(seq 80); do sleep 600 & done; exec " + testapp
+	if r := w.run("deploy", "forks", "--max-processes", "60", "--", "sh", "-c", forks); r.code == 0 {
+		t.Errorf("80 processes started under a limit of 60:\n%s", r.all())
+	}
+	w.must("deploy", "forks", "--max-processes", "200", "--", "sh", "-c", forks)
+
+	up.signal(os.Interrupt) // removes the cgroups
+	if err := up.wait(); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	if err := os.Chmod(w.data, 0o755); err != nil { // as if the operator had created it
+		t.Fatal(err)
+	}
+	up := w.up("--isolate", "--min-ready", "100ms")
+	w.must("deploy", "victim", "--", testapp)
+	script := fmt.Sprintf(`
+		try() { "$@" >/dev/null 2>&1 && echo "ALLOWED: $*"; }
+		try cat /proc/%[1]d/environ
+		try kill -0 %[1]d
+		try ls /proc/%[1]d/cwd/
+		try grep -r -q -a -e 'PRIVATE KEY' -e victim %[2]s
+		try %[3]s --data %[2]s get
+		try test "$(id -u)" = 0
+		grep -R -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/" && touch "$HOME/file" && echo FINISHED
+		exec %[4]s`, w.status("victim").Instances[0].Pid, w.data, fairlead, testapp)
+	w.must("deploy", "intruder", "--", "sh", "-c", script)
+	if out := w.must("logs", "intruder").stdout; strings.Contains(out, "ALLOWED") || !strings.Contains(out, "FINISHED") {
+		t.Errorf("the service must be able to access its own files and nothing else:\n%s", out)
+	}
+	up.signal(os.Interrupt)
+	if err := up.wait(); err != nil {
+		t.Error(err)
+	}
+}
