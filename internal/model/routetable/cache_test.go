@@ -374,3 +374,32 @@ func TestCache_AcknowledgesTableWithRejectedRoute(t *testing.T) {
 	wantServing(t, h, "a", 1)
 	wantServing(t, h, "b", 2)
 }
+
+func TestCache_OnlyIssuingStoreDropsExposedRoute(t *testing.T) {
+	w, other := newPublisher("i"), newPublisher("j")
+	exposed := route("a", 1)
+	exposed.ViewConcurrency = 1
+	w.set(exposed)
+	cached, _ := mustApply(t, nil, w.table().FullDelta(), authenticated)
+	w.collect("a")
+	if h, _ := mustApply(t, cached, w.table().FullDelta(), authenticated); h.Serving().Len() != 0 {
+		t.Error("a route is served after its exposure was removed")
+	}
+	for i := range 2 {
+		other.set(route("new", i))
+		cached, _ = mustApply(t, cached, other.table().FullDelta(), authenticated)
+		wantServing(t, cached, "a", 1)
+	}
+}
+
+func TestCache_RejectedRouteStillRestrictsVisibility(t *testing.T) {
+	w := newPublisher("i")
+	w.set(route("a", 1))
+	opts := routetable.ApplyOptions{Authenticated: true, Validate: routetable.Route.Validate}
+	h, _ := mustApply(t, nil, w.table().FullDelta(), opts)
+	w.set(routetable.Route{Service: "a", Hosts: []string{"INVALID"}, Visibility: routetable.Hidden})
+	h, _ = mustApply(t, h, w.table().FullDelta(), opts)
+	if r, _ := routetable.Restore(h.Snapshot(), opts.Validate).Serving().Route("a"); r.Visibility != routetable.Hidden {
+		t.Errorf("the previous route is %v, want hidden", r.Visibility)
+	}
+}

@@ -1,0 +1,46 @@
+package dispatch
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestSetLimit(t *testing.T) {
+	q, a := NewQueue(), &Instance{ID: "a", FromView: true}
+	q.SetRules(&Rules{FromView: true, Untagged: true, MaxWaiting: 10})
+	submit := func() []Command { return q.Submit(&Request{Deadline: time.Minute}, 0) }
+	all, none := func(string) bool { return true }, func(string) bool { return false }
+	check := func(step string, commands []Command, want ...Verb) {
+		t.Helper()
+		var got []Verb
+		for _, c := range commands {
+			if c.Request != nil {
+				got = append(got, c.Verb)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Fatalf("%s: decisions = %v, want %v", step, got, want)
+		}
+	}
+	q.AddCredits("hosted", "r", "", 5)
+	check("only a host's instance", submit(), Reject)
+	q.Register(a)
+	q.SetLimit(1, all)
+	check("below the limit", submit(), Grant)
+	check("at the limit", submit())
+	check("limit raised", q.SetLimit(2, all), Grant)
+	check("at the new limit", submit())
+	check("limit lowered", q.SetLimit(1, all))
+	check("still at the limit", q.Release(a))
+	check("below it again", q.Release(a), Grant)
+	q.ReleaseRefused(a)
+	check("suspended", submit(), Reject)
+	q.SetLimit(1, all)
+	check("resumed", submit(), Grant)
+	check("queued", submit())
+	check("no longer listed", q.SetLimit(1, none), Reject)
+	if q.Release(a); a.InFlight() != 0 || a.Credits() != 0 {
+		t.Errorf("the drained instance has %d requests and %d credits", a.InFlight(), a.Credits())
+	}
+}

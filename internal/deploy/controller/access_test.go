@@ -1,0 +1,92 @@
+package controller_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+// deployWithVisibility requests a release of hello as the API does.
+func (r *fixture) deployWithVisibility(release string, clusterLocal bool) {
+	r.t.Helper()
+	r.update("hello", func(d service.Desired) (service.Desired, error) {
+		edit := service.DeployEdit{Template: service.Template{Command: []string{release}}, ClusterLocal: clusterLocal}
+		return service.Deploy(&d, "hello", edit, r.catalog("hello"), list[service.Revision](r, service.KindRevision, "hello"))
+	})
+}
+
+func (r *fixture) awaitVisibility(want routetable.Visibility) {
+	r.t.Helper()
+	r.within(time.Second, "the route is "+want.String(), func() bool {
+		route, ok := r.gateways.Gateway("g1").Table().Route("hello")
+		return ok && route.Visibility == want
+	})
+}
+
+// staysPrivate lets two minutes pass, and fails if the gateway has a public route meanwhile.
+func (r *fixture) staysPrivate(during string) {
+	r.t.Helper()
+	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if route, ok := r.gateways.Gateway("g1").Table().Route("hello"); ok && route.Visibility == routetable.Public {
+			r.t.Fatalf("the route became public during %s", during)
+		}
+	}
+}
+
+func TestVisibility_OnlySuccessfulDeployMakesServicePublic(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		leader := r.start(options{})
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{NeverListens: runs(a, "bad") || runs(a, "worse")}
+		})
+		r.write("hello", func(d *service.Desired) { d.ClusterLocal = true })
+		r.staysPrivate("the first deploy")
+		r.deployWithVisibility("two", false)
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
+		r.awaitVisibility(routetable.Public)
+
+		r.deployWithVisibility("bad", true)
+		r.awaitVisibility(routetable.Internal)
+		r.staysPrivate("a failing private deploy")
+		r.deployWithVisibility("worse", false)
+		r.staysPrivate("a failing public deploy")
+		if err := r.abort("hello"); err != nil {
+			t.Fatal(err)
+		}
+		r.staysPrivate("an abort")
+		if _, err := r.rollback("hello", ""); err != nil {
+			t.Fatal(err)
+		}
+		r.staysPrivate("a rollback")
+		leader.stop()
+		r.start(options{})
+		r.staysPrivate("a leader change")
+
+		r.deployWithVisibility("run", false)
+		r.awaitVisibility(routetable.Public)
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+	})
+}
+
+func TestVisibility_RestrictedServiceNeedsExposure(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{})
+		r.putRaw(store.Key{Kind: exposure.KindPolicy, Name: "hello"}, 0, []byte(`{"allowedCallers": ["caller/a"]}`))
+		r.deploy("hello", "one")
+		r.staysPrivate("the first deploy")
+		r.awaitVisibility(routetable.Hidden)
+		r.put(store.Key{Kind: exposure.Kind, Name: "hello"}, 0, exposure.Exposure{Service: "hello", ClusterLocal: true})
+		r.awaitVisibility(routetable.Internal)
+
+		r.write("hello", func(d *service.Desired) { d.Deleted = true })
+		r.staysPrivate("the deletion")
+		if _, found := get[exposure.Exposure](r, exposure.Kind, "hello"); found {
+			t.Error("the exposure outlived its service")
+		}
+	})
+}

@@ -1,0 +1,58 @@
+package exposure
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestAccess(t *testing.T) {
+	deployed := func(edit func(*service.Snapshot)) service.Snapshot {
+		s := service.Snapshot{Desired: service.Doc[service.Desired]{Version: 1}}
+		edit(&s)
+		return s
+	}
+	var (
+		external  service.Snapshot
+		public    = deployed(func(*service.Snapshot) {})
+		requested = deployed(func(s *service.Snapshot) { s.Desired.Value.ClusterLocal = true })
+		applied   = deployed(func(s *service.Snapshot) { s.Catalog.Value.ClusterLocal = true })
+		published = deployed(func(s *service.Snapshot) { s.Routes.Value.Current.Visibility = routetable.Internal })
+		tcp       = deployed(func(s *service.Snapshot) { s.Desired.Value.Template.Protocol = view.TCP })
+	)
+	const restricted = `{"allowedCallers": ["caller/a"]}`
+	for name, c := range map[string]struct {
+		snapshot         service.Snapshot
+		policy, exposure string
+		want             routetable.Visibility
+		reason           alert.Reason
+	}{
+		"deployed":               {public, "", "", routetable.Public, ReasonPublic},
+		"becoming private":       {requested, "", "{}", routetable.Internal, ReasonClusterLocal},
+		"becoming public":        {applied, "", "", routetable.Internal, ReasonClusterLocal},
+		"private route":          {published, "", "", routetable.Internal, ReasonClusterLocal},
+		"restricted":             {public, restricted, "", routetable.Hidden, ReasonCallerRestricted},
+		"restricted and local":   {requested, restricted, "", routetable.Hidden, ReasonCallerRestricted},
+		"restricted and exposed": {public, restricted, "{}", routetable.Public, ReasonExposed},
+		"corrupt policy":         {public, "{", "", routetable.Hidden, ReasonCorrupt},
+		"corrupt exposure":       {public, "", "{", routetable.Hidden, ReasonCorrupt},
+		"deployed tcp":           {tcp, "", "{}", routetable.Hidden, ReasonTCP},
+		"external":               {external, "", "", routetable.Hidden, ReasonNotExposed},
+		"external and exposed":   {external, "", `{"external": true}`, routetable.Public, ReasonExposed},
+		"external tcp":           {external, `{"protocol": "tcp"}`, `{"external": true}`, routetable.Hidden, ReasonTCP},
+	} {
+		ix := NewIndex()
+		for kind, body := range map[string]string{KindPolicy: c.policy, Kind: c.exposure} {
+			if body != "" {
+				ix.Put(kind, "web", 1, []byte(body))
+			}
+		}
+		c.snapshot.Service = "web"
+		if got := ix.Access(&c.snapshot); got.Visibility != c.want || got.Condition().Reason != c.reason {
+			t.Errorf("%s: Access = %v (%s), want %v (%s)", name, got.Visibility, got.Reason, c.want, c.reason)
+		}
+	}
+}
