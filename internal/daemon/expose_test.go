@@ -7,7 +7,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -63,6 +65,7 @@ func TestExpose_StaticAndLeasedServices(t *testing.T) {
 		}
 	}
 	gateway := startGateway()
+	run(t, proberRunner(options.Join{Name: "p", Control: o.Control, Token: createToken(t, data, "prober")}), data)
 
 	static, _ := serveText(t, "static")
 	for _, name := range []string{"pay", "private", "deleted"} {
@@ -107,4 +110,17 @@ func TestExpose_StaticAndLeasedServices(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestDeploy_LabelsAndProtocolReachView(t *testing.T) {
+	up, data := spawnUpWithService(t, func(*exec.Cmd) {})
+	mustRun(t, data, "deploy", "hello", "--label", "team=greeters", "--visibility", "cluster-local")
+	waitForOutput(t, data, "greeters", "resolve", "hello", "-o", "json")
+	if out := mustRun(t, data, "rollout", "history", "hello"); strings.Contains(out, "hello-00002") {
+		t.Errorf("a change of labels and visibility created a revision:\n%s", out)
+	}
+	mustRun(t, data, "deploy", "hello", "--protocol", "tcp")
+	waitForOutput(t, data, "protocol: tcp", "resolve", "hello", "-o", "yaml")
+	up.signal(os.Interrupt)
+	wantCleanExit(t, up, data)
 }

@@ -85,6 +85,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	upgrades := c.Desc("upgrades", "Open WebSockets and other upgraded connections.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
+	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
 	c.Scrape = func(out telemetry.Samples) {
 		for _, s := range rt.queueStats() {
 			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
@@ -97,6 +98,11 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, fmt.Sprint(v.Epoch))
 		}
 		if ix := rt.index.Load(); ix != nil {
+			for _, s := range ix.services {
+				if !s.deleted {
+					out.Gauge(routes, 1, s.name, s.visibility.String())
+				}
+			}
 			v := ix.version
 			out.Gauge(served, float64(v.Counter), v.Incarnation, fmt.Sprint(v.Epoch))
 		}

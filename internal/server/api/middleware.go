@@ -50,7 +50,12 @@ func rejectUnknownMethods(next http.Handler) http.Handler {
 // methodPaths returns the set of paths that Handler serves.
 func methodPaths() map[string]bool {
 	out := map[string]bool{}
-	for _, f := range []protoreflect.FileDescriptor{fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_secret_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto, fairleadv1.File_fairlead_v1_identity_proto} {
+	for _, f := range []protoreflect.FileDescriptor{
+		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_secret_proto,
+		fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_discovery_proto,
+		fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
+		fairleadv1.File_fairlead_v1_identity_proto,
+	} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
 			for j := range s.Methods().Len() {

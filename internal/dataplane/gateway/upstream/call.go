@@ -70,6 +70,9 @@ func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.R
 		}
 	}
 	traced := req.WithContext(httptrace.WithClientTrace(ctx, &c.trace))
+	if p.origin != nil {
+		traced.URL, traced.Host = p.origin.resolve(*req.URL), ""
+	}
 	if c.HTTP2 {
 		return c.doHTTP2(traced)
 	}

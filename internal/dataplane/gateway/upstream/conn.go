@@ -39,10 +39,11 @@ func newTransport(http2 bool) *http.Transport {
 
 // conn is the socket beneath an [http.ClientConn]. It observes what net/http reads and writes.
 type conn struct {
-	net.Conn
-	pool   *Pool
-	http2  bool
-	client *http.ClientConn
+	net.Conn // socket, or TLS over it
+	socket   *net.TCPConn
+	pool     *Pool
+	http2    bool
+	client   *http.ClientConn
 
 	// Guarded by pool.mu.
 	streams  int
@@ -63,8 +64,13 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	stream, err := p.origin.secure(ctx, tcp, http2)
+	if err != nil {
+		return nil, err
+	}
 	return &conn{
-		Conn: tcp, pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
+		Conn: stream, socket: tcp.(*net.TCPConn),
+		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
 	}, nil
 }
 
@@ -117,12 +123,12 @@ func (c *conn) Write(b []byte) (int, error) {
 }
 
 // CloseWrite half-closes an upgraded connection.
-func (c *conn) CloseWrite() error { return c.Conn.(*net.TCPConn).CloseWrite() }
+func (c *conn) CloseWrite() error { return c.socket.CloseWrite() }
 
 // Close is idempotent and safe for concurrent use.
 func (c *conn) Close() (err error) {
 	c.closeOnce.Do(func() {
-		err = c.Conn.Close()
+		err = c.socket.Close() // closing the TLS layer could block
 		close(c.closed)
 		c.pool.forget(c)
 		// RoundTrip does not return while net/http is blocked reading the request body.
@@ -135,7 +141,7 @@ func (c *conn) Close() (err error) {
 
 // quiet reports whether the instance has neither closed an idle connection nor written to it.
 func (c *conn) quiet() (ok bool) {
-	raw, err := c.Conn.(*net.TCPConn).SyscallConn()
+	raw, err := c.socket.SyscallConn()
 	if err != nil {
 		return false
 	}

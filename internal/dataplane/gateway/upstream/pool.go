@@ -1,4 +1,4 @@
-// Package upstream sends requests to one instance over HTTP/1.1 or unencrypted HTTP/2. Unlike
+// Package upstream sends requests to one instance over HTTP/1.1 or HTTP/2. Unlike
 // [http.Transport], it never retries, it reports whether a failed request can have reached the
 // instance, and it can close every connection when the instance exits.
 package upstream
@@ -29,6 +29,7 @@ var errPoolClosed = errors.New("the instance has exited")
 // address. It is safe for concurrent use.
 type Pool struct {
 	address   string
+	origin    *origin         // nil unless the address was given as a URL
 	ctx       context.Context // canceled by Close, with mu held
 	cancel    context.CancelFunc
 	dials     sync.WaitGroup
@@ -42,9 +43,10 @@ type Pool struct {
 	shared []*conn // HTTP/2
 }
 
-// NewPool returns a pool that connects to address on demand.
+// NewPool returns a pool that connects on demand to address, which is HOST:PORT or an HTTP(S) URL.
 func NewPool(address string) *Pool {
-	p := &Pool{address: address, open: map[*conn]struct{}{}, http2Dial: make(chan struct{}, 1)}
+	p := &Pool{open: map[*conn]struct{}{}, http2Dial: make(chan struct{}, 1)}
+	p.address, p.origin = parseAddress(address)
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
 }
