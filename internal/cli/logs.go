@@ -4,31 +4,65 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type logsCmd struct {
-	Name     string        `arg:"" noun:"service" help:"Name of the service."`
-	Follow   bool          `short:"f" name:"follow" help:"Stream new output, reconnecting if the API becomes unavailable."`
-	Instance string        `name:"instance" placeholder:"ID" help:"Show only this instance."`
-	Revision string        `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
-	Tail     int32         `name:"tail" placeholder:"N" default:"100" help:"Number of recent lines to show per instance. Default: ${default}."`
-	Wait     time.Duration `name:"wait" placeholder:"D" default:"10m" help:"How long --follow keeps trying to reconnect. Default: ${default}."`
+	Name       string        `arg:"" noun:"service" help:"Name of the service."`
+	Follow     bool          `short:"f" name:"follow" help:"Stream new output, reconnecting if the API becomes unavailable."`
+	Instance   string        `name:"instance" placeholder:"ID" help:"Show only this instance."`
+	Revision   string        `name:"revision" placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
+	Tail       int32         `name:"tail" placeholder:"N" help:"Number of recent lines to show per instance. Default: 100, or all with --since."`
+	Since      string        `name:"since" placeholder:"TIME" help:"Show only lines newer than a duration, such as 15m, or an RFC 3339 time."`
+	Previous   bool          `short:"p" name:"previous" help:"Show only the output of processes that failed and were restarted."`
+	Timestamps bool          `name:"timestamps" help:"Begin each line with the time at which it was written."`
+	Wait       time.Duration `name:"wait" placeholder:"D" default:"10m" help:"How long --follow keeps trying to reconnect. Default: ${default}."`
+}
+
+func (cmd *logsCmd) request() (*fairleadv1.StreamLogsRequest, error) {
+	req := &fairleadv1.StreamLogsRequest{
+		Service: cmd.Name, Instance: cmd.Instance, Revision: cmd.Revision,
+		Follow: cmd.Follow, Previous: cmd.Previous, TailLines: cmd.Tail,
+	}
+	if cmd.Since == "" {
+		return req, nil
+	}
+	since, err := parseSince(cmd.Since, time.Now())
+	req.Since = timestamppb.New(since)
+	return req, err
+}
+
+func parseSince(text string, now time.Time) (time.Time, error) {
+	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
+		return now.Add(-d), nil
+	}
+	if at, err := time.Parse(time.RFC3339, text); err == nil {
+		return at, nil
+	}
+	return time.Time{}, errcode.New(errcode.Invalid, "use a duration such as 15m, or a time such as 2030-01-02T15:04:05Z",
+		"invalid --since %q", text)
 }
 
 func (cmd *logsCmd) Run(c *invocation) error {
+	req, err := cmd.request()
+	if err != nil {
+		return err
+	}
 	cl, err := c.dial()
 	if err != nil {
 		return err
 	}
 	defer func() { cl.close() }()
-	r := &logReader{cmd: cmd, out: c.out, recentLines: map[string][]string{}}
+	r := &logReader{cmd: cmd, req: req, out: c.out, warnings: c.env.Stderr, printed: map[string]time.Time{}}
 	for {
 		err := r.printStream(c.ctx, cl)
 		if c.ctx.Err() != nil && cmd.Follow { // Ctrl-C is the normal way to stop following
@@ -50,7 +84,7 @@ func (cmd *logsCmd) Run(c *invocation) error {
 		}
 		cl.close()
 		cl = next
-		r.recordReconnect()
+		req.TailLines = resumeLines
 	}
 }
 
@@ -67,51 +101,39 @@ func (inv *invocation) reconnectWithin(d time.Duration) *client {
 type logReader struct {
 	cmd            *logsCmd
 	out            *printer
-	lastInstance   string    // instance whose lines were printed last
-	disconnectedAt time.Time // zero while lines are arriving
-	// recentLines holds the last lines printed, keyed by instance ID.
-	recentLines map[string][]string
-	// resumed is the set of instances whose next batch may repeat printed lines.
-	resumed map[string]bool
+	warnings       io.Writer
+	req            *fairleadv1.StreamLogsRequest
+	lastInstance   string               // instance whose lines were printed last
+	disconnectedAt time.Time            // zero while lines are arriving
+	printed        map[string]time.Time // the time of the last printed line, by instance ID
 }
 
-// resumeLines is how many past lines are requested after a reconnect, to recover missed output. It is
-// divided among the instances, and is small enough for a host to send in one batch.
-const resumeLines = 200
-
-// recordReconnect records a reconnect, so that each instance's next lines are checked for duplicates.
-func (r *logReader) recordReconnect() {
-	r.resumed = map[string]bool{}
-	for id := range r.recentLines {
-		r.resumed[id] = true
-	}
-}
-
-func (r *logReader) linesToRequest() int32 {
-	if r.resumed == nil {
-		return r.cmd.Tail
-	}
-	return int32(max(resumeLines/max(len(r.recentLines), 1), 10))
-}
+const (
+	// resumeLines is how many lines of each instance are requested after a reconnect, to recover missed
+	// output.
+	resumeLines   = 1000
+	logTimeLayout = "2006-01-02T15:04:05.000000Z"
+)
 
 // printStream prints one log stream. With --follow, the end of the stream is an error.
 func (r *logReader) printStream(ctx context.Context, cl *client) error {
-	s, err := cl.StreamLogs(ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{
-		Service: r.cmd.Name, Instance: r.cmd.Instance, Follow: r.cmd.Follow, TailLines: r.linesToRequest(),
-		Revision: r.cmd.Revision,
-	}))
+	s, err := cl.StreamLogs(ctx, connect.NewRequest(r.req))
 	if err != nil {
 		return err
 	}
 	defer s.Close()
 	for s.Receive() {
-		entries := r.dropDuplicates(s.Msg().GetEntries())
-		if len(entries) == 0 {
+		msg := s.Msg()
+		msg.Entries = slices.DeleteFunc(msg.GetEntries(), r.isDuplicate)
+		if len(msg.GetEntries())+len(msg.GetSkippedHosts()) == 0 {
 			continue
 		}
 		r.disconnectedAt = time.Time{}
-		if err := r.print(entries); err != nil {
+		if err := r.print(msg); err != nil {
 			return err
+		}
+		for _, host := range msg.GetSkippedHosts() {
+			fmt.Fprintf(r.warnings, "warning: lines from host %s are missing: it is disconnected or not responding; run `fairlead hosts`\n", host)
 		}
 	}
 	if err := s.Err(); err != nil {
@@ -123,11 +145,14 @@ func (r *logReader) printStream(ctx context.Context, cl *client) error {
 	return nil
 }
 
-func (r *logReader) print(entries []*fairleadv1.LogEntry) error {
-	if !r.out.isTable() {
-		return r.out.printProto(&fairleadv1.StreamLogsResponse{Entries: entries})
+func (r *logReader) print(msg *fairleadv1.StreamLogsResponse) error {
+	for _, e := range msg.GetEntries() {
+		r.printed[e.GetInstance()] = e.GetTime().AsTime()
 	}
-	for _, e := range entries {
+	if !r.out.isTable() {
+		return r.out.printProto(msg)
+	}
+	for _, e := range msg.GetEntries() {
 		if e.GetInstance() != r.lastInstance && r.cmd.Instance == "" {
 			r.lastInstance = e.GetInstance()
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
@@ -136,56 +161,15 @@ func (r *logReader) print(entries []*fairleadv1.LogEntry) error {
 		if r.out.terminal { // piped output keeps its control characters
 			text = sanitizeKeepColor(text)
 		}
+		if r.cmd.Timestamps {
+			text = r.out.colorize(faint, e.GetTime().AsTime().Format(logTimeLayout)) + " " + text
+		}
 		r.out.line("%s", text)
 	}
 	return nil
 }
 
-// dropDuplicates removes the entries that were already printed before a reconnect.
-func (r *logReader) dropDuplicates(entries []*fairleadv1.LogEntry) []*fairleadv1.LogEntry {
-	drop := map[string]int{} // duplicate lines per instance
-	for id, lines := range linesByInstance(entries) {
-		if r.resumed[id] {
-			drop[id] = countDuplicateLines(r.recentLines[id], lines)
-			delete(r.resumed, id)
-		}
-	}
-	var out []*fairleadv1.LogEntry
-	for _, e := range entries {
-		id := e.GetInstance()
-		if drop[id] > 0 {
-			drop[id]--
-			continue
-		}
-		out = append(out, e)
-		if r.cmd.Follow {
-			r.recentLines[id] = append(r.recentLines[id], e.GetText())
-			r.recentLines[id] = r.recentLines[id][max(0, len(r.recentLines[id])-resumeLines):]
-		}
-	}
-	return out
-}
-
-func linesByInstance(entries []*fairleadv1.LogEntry) map[string][]string {
-	out := map[string][]string{}
-	for _, e := range entries {
-		out[e.GetInstance()] = append(out[e.GetInstance()], e.GetText())
-	}
-	return out
-}
-
-// countDuplicateLines returns how many leading lines of received are duplicates, given the lines last printed.
-func countDuplicateLines(printed, received []string) int {
-	// Find the longest suffix of printed in received. Use its first match, so no new line is lost.
-	best, drop := 0, 0
-	for end := 1; end <= len(received); end++ {
-		n := min(end, len(printed))
-		for n > best && !slices.Equal(printed[len(printed)-n:], received[end-n:end]) {
-			n--
-		}
-		if n > best {
-			best, drop = n, end
-		}
-	}
-	return drop
+// isDuplicate reports whether e was already printed before a reconnect.
+func (r *logReader) isDuplicate(e *fairleadv1.LogEntry) bool {
+	return !e.GetTime().AsTime().After(r.printed[e.GetInstance()])
 }

@@ -326,7 +326,7 @@ func (p *fakeServer) DrainHost(context.Context, string, bool) error {
 }
 
 // Logs emits the recorded lines and, if q.Follow is set, new ones as they are added.
-func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
+func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error {
 	for from := -1; ; {
 		p.mu.Lock()
 		if from < 0 {
@@ -334,7 +334,7 @@ func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func([]s
 		}
 		lines, written := p.lines[from:], p.written
 		p.mu.Unlock()
-		if err := emit(lines); err != nil {
+		if err := emit(service.LogBatch{Lines: lines}); err != nil {
 			return err
 		}
 		from += len(lines)
@@ -558,7 +558,7 @@ func (p *fakeServer) do(args []string) error {
 	case "log":
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.lines = append(p.lines, service.LogLine{Instance: args[1], Revision: "hello-00001", Text: args[2]})
+		p.lines = append(p.lines, service.LogLine{Instance: args[1], Revision: "hello-00001", Text: args[2], Time: time.Unix(int64(len(p.lines)), 0)})
 		close(p.written)
 		p.written = make(chan struct{})
 		return nil

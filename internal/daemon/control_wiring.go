@@ -51,10 +51,17 @@ func (c *controlRole) wireComponents() {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_control_rejected_reports_total", Help: "Status reports rejected because the instance is not assigned to the reporting host.",
 	}, []string{"host"})
-	c.p.ops.Registry().MustRegister(rejected)
+	kills := prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "fairlead_control_forced_kills_total", Help: "Instances killed because they were still running after their grace period.",
+	})
+	c.p.ops.Registry().MustRegister(rejected, kills)
 	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
 		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),
+		OnForcedKill: func(i fleet.Instance) {
+			kills.Inc()
+			c.deploy.RecordForcedKill(i)
+		},
 		Signer: c.ca, OnRejectedInstance: func(host string) { rejected.WithLabelValues(host).Inc() },
 		PeerName: peerName, Logger: c.p.log.With("component", "attach"), OpenArtifact: c.openArtifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {

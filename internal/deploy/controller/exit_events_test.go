@@ -1,10 +1,12 @@
 package controller_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -75,6 +77,24 @@ func TestExitEvents_IgnorePlannedStops(t *testing.T) {
 		time.Sleep(time.Minute)
 		if events := r.exitEvents("hello"); len(events) != 0 {
 			t.Errorf("exit events = %q, want none", events)
+		}
+	})
+}
+
+func TestExitEvents_RecordForcedKillOncePerRevision(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		for range 3 {
+			c.RecordForcedKill(r.live("hello-00001")[0])
+		}
+		time.Sleep(time.Second)
+		events := slices.DeleteFunc(list[event.Event](r, event.KindEvent, "hello"), func(e event.Event) bool {
+			return e.Reason != controller.ReasonGracePeriodExpired
+		})
+		if len(events) != 1 || events[0].Details["grace_period"] != "10s" {
+			t.Errorf("events = %+v, want one with the default grace period", events)
 		}
 	})
 }

@@ -377,7 +377,7 @@ func (st *stopper) stopTimeout(keepRevision string) time.Duration {
 	limit := commandTimeout
 	for _, other := range st.otherRevisions(keepRevision) {
 		if rev := st.op.snapshot().Revision(other); rev.Exists() {
-			limit = max(limit, rev.Value.Template.DrainTime()+commandTimeout)
+			limit = max(limit, rev.Value.Template.StopTime()+commandTimeout)
 		}
 	}
 	return limit + service.StrayGracePeriod

@@ -59,19 +59,19 @@ func (t *teardownSaga) verifyRoutesWithdrawn(context.Context, *saga.Run) (bool, 
 
 // stopAll stops every slot of every revision and waits for the processes to exit.
 func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
-	drain, n := time.Duration(0), 0
+	stopTime, n := time.Duration(0), 0
 	for _, doc := range t.op.snapshot().Revisions {
 		rev := doc.Value
 		if len(rev.Slots)+len(rev.Leaving) == 0 {
 			continue
 		}
-		drain = max(drain, rev.Template.DrainTime())
+		stopTime = max(stopTime, rev.Template.StopTime())
 		n += len(rev.Slots)
 		if err := t.stopper.stopWhenUnrouted(ctx, r, rev.Name, "service deleted"); err != nil {
 			return err
 		}
 	}
-	err := t.op.await(ctx, r, drain+commandTimeout, func() (bool, time.Duration, error) { return !t.hasRunningProcess(), 0, nil })
+	err := t.op.await(ctx, r, stopTime+commandTimeout, func() (bool, time.Duration, error) { return !t.hasRunningProcess(), 0, nil })
 	r.SetText("%s stopped", plural(n, "instance"))
 	return ignoreError(err, errWaitTimeout) // the hosts have persisted the stop commands
 }

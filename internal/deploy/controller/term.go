@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -23,6 +24,7 @@ type leaderTerm struct {
 	recovery    *recovery
 	members     *membership
 	hostMonitor *hostMonitor
+	kills       *killRecorder
 	reconciler  *reconciler
 	metrics     *metrics
 	timers      timers
@@ -63,6 +65,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		leadership: t.leadership, cache: t.cache, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
 		log: cfg.Logger,
 	}
+	t.kills = &killRecorder{queue: make(chan fleet.Instance, maxQueuedKills), cache: t.cache, writer: t.writer, log: cfg.Logger}
 	t.reconciler = &reconciler{
 		cache: t.cache, timers: &t.timers, cluster: t.cluster, feed: t.feed, hosts: cfg.Hosts,
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
@@ -77,6 +80,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.members.runPeriodicChecks(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
+	t.running.Go(func() { t.kills.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
 	<-ctx.Done()
 	t.metrics.setLeader(false)

@@ -5,13 +5,16 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // PIDs are reused, with or without a reboot.
@@ -66,5 +69,29 @@ func TestAdopt_IgnoresReusedPID(t *testing.T) {
 			default:
 			}
 		})
+	}
+}
+
+func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "host")
+	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
+	server := hosttest.TemplateOf(hosttest.Serves).Command
+	r.assign(t, service.Template{Command: append([]string{"sh", "-c", `trap "echo fatal; exit 7" USR1; "$@" & wait`, "sh"}, server...)})
+	pid := int(r.awaitLive(t).GetPid())
+	shim := host.ShimOf(pid)
+	r.shutdown(t)
+	if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := syscall.Wait4(shim, nil, 0, nil); err != nil {
+		t.Fatal(err)
+	}
+	r = startHostIn(t, dir, nil)
+	if next := r.awaitLive(t); next.GetRestarts() != 1 || !strings.HasPrefix(next.GetPreviousExit(), "exit status 7") {
+		t.Errorf("successor = %v, want one restart after exit status 7", next)
+	}
+	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true})
+	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "fatal" {
+		t.Errorf("previous log = %v, %v; want fatal", lines, err)
 	}
 }

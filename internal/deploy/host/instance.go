@@ -32,6 +32,7 @@ type instance struct {
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
 	state        fleet.InstanceState
+	graceExpired bool // it was killed at the end of its grace period
 	exitStatus   string
 	previousExit string // how the slot's previous process failed, if it did
 	// previousLines is the end of the previous process's log.
@@ -95,6 +96,7 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	if exit.OutOfMemory {
 		inst.exitReason = fleet.ExitOOMKilled
 	}
+	inst.graceExpired = exit.GraceExpired
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)

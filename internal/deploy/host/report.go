@@ -18,11 +18,16 @@ import (
 type pendingReport struct {
 	changed map[string]bool // instance IDs
 	removed map[string]bool // instance IDs
-	ready   chan struct{}
+	// killed has, by slot, the final report of a removed instance that outlasted its grace period.
+	killed map[string]*pb.InstanceReport
+	ready  chan struct{}
 }
 
 func newPendingReport() pendingReport {
-	return pendingReport{changed: map[string]bool{}, removed: map[string]bool{}, ready: make(chan struct{}, 1)}
+	return pendingReport{
+		changed: map[string]bool{}, removed: map[string]bool{}, killed: map[string]*pb.InstanceReport{},
+		ready: make(chan struct{}, 1),
+	}
 }
 
 func (r *pendingReport) markChangedLocked(inst *instance) {
@@ -33,6 +38,11 @@ func (r *pendingReport) markChangedLocked(inst *instance) {
 func (r *pendingReport) markRemovedLocked(inst *instance) {
 	delete(r.changed, inst.rec.ID)
 	r.removed[inst.rec.ID] = true
+	if inst.graceExpired {
+		final := instanceReport(inst, nil)
+		final.GraceExpired = true
+		r.killed[inst.slotID()] = final
+	}
 	notify.Signal(r.ready)
 }
 
@@ -53,10 +63,12 @@ func (sv *supervisor) fullReport() *pb.HostReport {
 func (sv *supervisor) deltaReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if len(sv.pending.changed)+len(sv.pending.removed) == 0 {
+	if len(sv.pending.changed)+len(sv.pending.removed)+len(sv.pending.killed) == 0 {
 		return nil
 	}
 	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(sv.pending.removed))}
+	r.Instances = slices.Collect(maps.Values(sv.pending.killed))
+	clear(sv.pending.killed)
 	for _, id := range slices.Sorted(maps.Keys(sv.pending.changed)) {
 		if inst := sv.instances[id]; inst != nil {
 			r.Instances = append(r.Instances, instanceReport(inst, sv.credits.StrandedCredits(id)))

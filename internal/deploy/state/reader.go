@@ -157,7 +157,7 @@ func editDistance(a, b string) int {
 }
 
 // PrepareLogQuery checks that the revision in q, if any, exists. It then adds to q the revisions for
-// which hosts should also send the saved logs of failed instances.
+// which hosts should also send the saved logs of failed instances, and the hosts that have slots.
 func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *service.LogQuery) error {
 	revisions, err := rd.Revisions(ctx, q.Service)
 	if err != nil {
@@ -173,6 +173,11 @@ func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *ser
 		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.TargetsRevision(r.Name)
 		if requested || q.Revision != "" || q.Instance != "" {
 			q.SavedLogRevisionUIDs = append(q.SavedLogRevisionUIDs, r.UID)
+		}
+		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
+			if (q.Revision == "" || q.Revision == r.Name) && !slices.Contains(q.Hosts, slot.Host) {
+				q.Hosts = append(q.Hosts, slot.Host)
+			}
 		}
 	}
 	return nil

@@ -40,7 +40,7 @@ import (
 type Logs interface {
 	// Logs passes log lines to emit until none remain or, if q.Follow is set, until ctx is done. It
 	// stops at the first error from emit.
-	Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error
+	Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error
 }
 
 // Leader provides this replica's leadership status and the leader-only operations.

@@ -124,11 +124,11 @@ func (r gatewayReader) States() []routing.GatewayState {
 	return r.w.gateways
 }
 
-func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
-	if q.Tail != 100 {
+func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.LogBatch) error) error {
+	if q.Tail != 100 && q.Instance == "" {
 		return fmt.Errorf("tail is %d", q.Tail)
 	}
-	return emit(w.lines)
+	return emit(service.LogBatch{Lines: w.lines})
 }
 
 func (w *fixture) AssessHosts(*service.ClusterState)         {}

@@ -4,14 +4,16 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
@@ -191,35 +193,53 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 	}
 	q := service.LogQuery{
 		Service: m.GetService(), Revision: m.GetRevision(), Instance: m.GetInstance(),
-		Tail: cmp.Or(int(m.GetTailLines()), 100), Follow: m.GetFollow(),
+		Tail: cmp.Or(int(m.GetTailLines()), 100), Follow: m.GetFollow(), Previous: m.GetPrevious(),
+	}
+	if q.Previous && q.Follow {
+		return errcode.New(errcode.Invalid, "", "cannot follow the logs of previous processes: they have exited")
+	}
+	if m.GetSince() != nil {
+		q.Since, q.Tail = m.GetSince().AsTime(), int(cmp.Or(m.GetTailLines(), math.MaxInt32))
 	}
 	if err := a.state.PrepareLogQuery(ctx, d, &q); err != nil {
+		return err
+	}
+	if err := a.checkLogInstance(ctx, q); err != nil {
 		return err
 	}
 	// Flush the headers, so that the client knows that the stream is open.
 	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
 		return err
 	}
-	// Send is not safe for concurrent use.
-	var mu sync.Mutex
-	found := false
-	err = a.logs.Logs(ctx, q, func(lines []service.LogLine) error {
-		mu.Lock()
-		defer mu.Unlock()
-		out := &fairleadv1.StreamLogsResponse{}
-		for _, l := range lines {
-			found = true
-			text := strings.ToValidUTF8(l.Text, "\uFFFD") // required of protobuf strings
-			out.Entries = append(out.Entries, &fairleadv1.LogEntry{Instance: l.Instance, Revision: l.Revision, Text: text})
+	return a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+		out := &fairleadv1.StreamLogsResponse{SkippedHosts: batch.SkippedHosts}
+		for _, l := range batch.Lines {
+			out.Entries = append(out.Entries, &fairleadv1.LogEntry{
+				Instance: l.Instance, Revision: l.Revision, Time: timestamppb.New(l.Time),
+				Text: strings.ToValidUTF8(l.Text, "\uFFFD"), // required of protobuf strings
+			})
 		}
 		return stream.Send(out)
 	})
-	if err != nil || found || q.Instance == "" {
-		return err
+}
+
+// checkLogInstance returns an error if q selects an instance that neither runs nor has retained logs.
+func (a *serviceAPI) checkLogInstance(ctx context.Context, q service.LogQuery) error {
+	if q.Instance == "" {
+		return nil
 	}
-	// This check comes last because only hosts know which removed instances have retained logs.
 	w, err := a.state.ClusterState(ctx)
 	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i fleet.Instance) bool { return i.ID == q.Instance }) {
+		return err
+	}
+	// Only hosts know which removed instances have retained logs.
+	q.Follow, q.Previous, q.Since, q.Tail = false, false, time.Time{}, 1
+	mayExist := false
+	err = a.logs.Logs(ctx, q, func(batch service.LogBatch) error {
+		mayExist = mayExist || len(batch.Lines)+len(batch.SkippedHosts) > 0
+		return nil
+	})
+	if err != nil || mayExist {
 		return err
 	}
 	return errcode.New(errcode.NotFound, "to list instances, run: fairlead instances "+q.Service,

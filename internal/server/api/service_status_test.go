@@ -194,6 +194,20 @@ func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 	})
 }
 
+func TestStreamLogs_RejectsUnknownInstance(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+		s, err := w.services.StreamLogs(w.ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{Service: "hello", Instance: "x", Follow: true}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		if s.Receive() || connect.CodeOf(s.Err()) != connect.CodeNotFound {
+			t.Errorf("got %v, want NotFound", s.Err())
+		}
+	})
+}
+
 func TestStreamLogs_SendsEntries(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})

@@ -49,6 +49,9 @@ type Config struct {
 	Signer Signer
 	// OnRejectedInstance, if set, is called when a host reports an instance that it may not run.
 	OnRejectedInstance func(host string)
+	// OnForcedKill, if set, is called when a host removes an instance that outlasted its grace period.
+	// It must not block.
+	OnForcedKill func(fleet.Instance)
 	// Logger may be nil.
 	Logger *slog.Logger
 }

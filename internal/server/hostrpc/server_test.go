@@ -143,7 +143,7 @@ func TestStepDown_StopsLogStreams(t *testing.T) {
 	p.start(t, "alpha")
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.Logs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func([]service.LogLine) error { return nil })
+		ended <- p.Logs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func(service.LogBatch) error { return nil })
 	}()
 	for { // repeat, because the log request may not be registered yet
 		p.StepDown("leadership lost")
@@ -189,8 +189,8 @@ func TestLogs_FollowAcrossHostRestart(t *testing.T) {
 	lines := make(chan service.LogLine, 100)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.Logs(ctx, service.LogQuery{Service: "hello", Follow: true}, func(l []service.LogLine) error {
-			for _, one := range l {
+		ended <- p.Logs(ctx, service.LogQuery{Service: "hello", Follow: true}, func(l service.LogBatch) error {
+			for _, one := range l.Lines {
 				lines <- one
 			}
 			return nil
@@ -247,14 +247,34 @@ func TestLogs_TailReturnsLastLines(t *testing.T) {
 	}
 	http.DefaultClient.CloseIdleConnections()
 	var got []string
-	err := p.Logs(t.Context(), service.LogQuery{Service: "hello", Tail: 2}, func(l []service.LogLine) error {
-		for _, one := range l {
-			got = append(got, one.Text)
+	// The shim writes the log asynchronously.
+	for deadline := time.Now().Add(30 * time.Second); strings.Join(got, ",") != "request /3,request /4"; {
+		got = nil
+		err := p.Logs(t.Context(), service.LogQuery{Service: "hello", Tail: 2}, func(b service.LogBatch) error {
+			for _, l := range b.Lines {
+				got = append(got, l.Text)
+			}
+			return nil
+		})
+		if err != nil || time.Now().After(deadline) {
+			t.Fatalf("got %q, %v", got, err)
 		}
-		return nil
-	})
-	if err != nil || strings.Join(got, ",") != "request /3,request /4" {
-		t.Errorf("got %q, %v", got, err)
+	}
+}
+
+func TestStop_ReportsForcedKill(t *testing.T) {
+	killed := make(chan fleet.Instance, 1)
+	p := newFixture(t, nil, func(c *hostrpc.Config) { c.OnForcedKill = func(i fleet.Instance) { killed <- i } })
+	p.start(t, "alpha")
+	tmpl := hosttest.TemplateOf(hosttest.IgnoresSIGTERM)
+	tmpl.GracePeriod = time.Millisecond
+	in := p.run(t, tmpl)
+	if err := p.Stop(t.Context(), epoch, "alpha", service.Stop{Slot: in.Slot}); err != nil {
+		t.Fatal(err)
+	}
+	p.await(t, "no instance", func(st fleet.HostState) bool { return len(st.Instances) == 0 })
+	if len(killed) != 1 || (<-killed).ID != in.ID {
+		t.Error("the forced kill was not reported")
 	}
 }
 

@@ -118,6 +118,11 @@ func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.Host
 // applyReport updates a host's instances. A full report replaces them all.
 func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	errs := s.verifyReport(c, r)
+	for i, m := range r.GetInstances() {
+		if m.GetGraceExpired() && errs[i] == nil && s.cfg.OnForcedKill != nil {
+			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := s.hosts[c.name]
@@ -140,6 +145,9 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	// Apply exits first, to free their slots for successors.
 	for _, exits := range []bool{true, false} {
 		for i, m := range r.GetInstances() {
+			if m.GetGraceExpired() {
+				continue // sent only once the host has removed the instance
+			}
 			in := instanceFromProto(m, a.host)
 			if (in.State == fleet.InstanceExited) == exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)

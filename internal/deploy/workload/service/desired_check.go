@@ -189,7 +189,7 @@ func (t Template) checkConcurrencyAndTimeouts() error {
 	for _, d := range []struct {
 		name  string
 		value time.Duration
-	}{{"request timeout", t.RequestTimeout}, {"drain time", t.Drain}, {"ready timeout", t.ReadyTimeout}} {
+	}{{"request timeout", t.RequestTimeout}, {"drain time", t.Drain}, {"grace period", t.GracePeriod}, {"ready timeout", t.ReadyTimeout}} {
 		if d.value < 0 || d.value > maxDuration {
 			return naming.Invalidf("", "invalid %s %s: must be positive and at most %s, or 0 for the default", d.name, d.value, maxDuration)
 		}

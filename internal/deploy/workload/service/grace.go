@@ -12,3 +12,6 @@ const DefaultGracePeriod = 10 * time.Second
 func (t Template) GracePeriodOrDefault() time.Duration {
 	return cmp.Or(max(t.GracePeriod, 0), DefaultGracePeriod)
 }
+
+// StopTime returns the longest time that an instance may take to drain and then exit.
+func (t Template) StopTime() time.Duration { return t.DrainTime() + t.GracePeriodOrDefault() }

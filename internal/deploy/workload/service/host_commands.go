@@ -75,11 +75,22 @@ type LogQuery struct {
 	Revision string // empty means every revision
 	// SavedLogRevisionUIDs selects the revisions whose stopped instances' logs are also returned.
 	SavedLogRevisionUIDs []string
+	Since                time.Time // zero means no limit
+	Previous             bool      // read the last failed process of each slot instead
+	// Hosts lists the hosts that should have logs. They are reported if they are skipped.
+	Hosts []string
 }
 
 // LogLine is one line of an instance's output.
 type LogLine struct {
 	Instance, Revision, Text string
+	Time                     time.Time // by the host's clock
+}
+
+// LogBatch is a part of the response to a [LogQuery].
+type LogBatch struct {
+	Lines        []LogLine
+	SkippedHosts []string // hosts whose lines are missing or incomplete
 }
 
 // ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.

@@ -1,0 +1,73 @@
+package controller
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// ReasonGracePeriodExpired is the reason of an event about an instance that had to be killed.
+const ReasonGracePeriodExpired alert.Reason = "GracePeriodExpired"
+
+const maxQueuedKills = 256
+
+// RecordForcedKill adds an event about an instance that outlasted its grace period. It does not block.
+// At most one event is added for each revision and [service.ExitEventInterval].
+func (c *Controller) RecordForcedKill(i fleet.Instance) {
+	if t := c.currentTerm(); t != nil {
+		select {
+		case t.kills.queue <- i:
+		default: // the host has logged it
+		}
+	}
+}
+
+// killRecorder writes the events of [Controller.RecordForcedKill].
+type killRecorder struct {
+	queue  chan fleet.Instance
+	cache  *storeCache
+	writer *writer
+	log    *slog.Logger
+}
+
+func (k *killRecorder) run(ctx context.Context) {
+	recorded := map[string]time.Time{} // by revision UID
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case i := <-k.queue:
+			maps.DeleteFunc(recorded, func(_ string, at time.Time) bool { return time.Since(at) >= service.ExitEventInterval })
+			if recorded[i.RevisionUID].IsZero() {
+				recorded[i.RevisionUID] = time.Now()
+				k.record(ctx, i)
+			}
+		}
+	}
+}
+
+func (k *killRecorder) record(ctx context.Context, i fleet.Instance) {
+	s := k.cache.snapshot(i.Service)
+	rev := s.Revision(i.Revision)
+	if !rev.Exists() || rev.Value.UID != i.RevisionUID {
+		return // the service and its events have been deleted
+	}
+	message := newAlert(ReasonGracePeriodExpired,
+		details{"slot": i.Slot, "host": i.Host, "grace_period": rev.Value.Template.GracePeriodOrDefault().String()},
+		"instance $slot on host $host was killed because it was still running $grace_period after SIGTERM; "+
+			"handle SIGTERM, or raise --grace-period")
+	if s.Desired.Value.Deleted { // an event could outlive the service
+		k.log.Warn("forced kill while deleting a service", "service", i.Service, "message", message.Message)
+		return
+	}
+	write := k.writer.eventWrite(i.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: i.Revision}, "instance", message)
+	if _, err := k.writer.commit(ctx, write, requireUnchanged(service.KindDesired, i.Service, s.Desired)); err != nil {
+		k.log.Warn("cannot record a forced kill", "service", i.Service, "slot", i.Slot, "error", err)
+	}
+}
