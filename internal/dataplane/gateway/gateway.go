@@ -116,6 +116,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 			// A few queued uploads must not use up the window of the whole connection.
 			MaxReceiveBufferPerConnection: 4<<20 - 1,
 			MaxReceiveBufferPerStream:     512 << 10,
+			MaxReadFrameSize:              64 << 10, // the default exceeds the stream window
 			WriteByteTimeout:              routetable.DefaultFirstByteTimeout,
 		},
 	}
