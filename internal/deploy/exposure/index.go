@@ -87,8 +87,10 @@ func (ix *Index) GatewayRoutes(deployed []routetable.Route, snapshots map[string
 		if ix.exposures[r.Service].Value.External {
 			continue // the tombstone of an earlier service with this name
 		}
-		if !r.Deleted {
-			r.Visibility = max(r.Visibility, ix.Access(snapshots[r.Service]).Visibility)
+		if s := snapshots[r.Service]; s == nil { // a corrupt route can name any service
+			r.Visibility = routetable.Hidden
+		} else if !r.Deleted {
+			r.Visibility = max(r.Visibility, ix.Access(s).Visibility)
 		}
 		out = append(out, r)
 	}
