@@ -53,7 +53,7 @@ func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 		try grep -r -q -a -e 'PRIVATE KEY' -e victim %[2]s
 		try %[3]s --data %[2]s get
 		try test "$(id -u)" = 0
-		grep -R -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/" && touch "$HOME/file" && echo FINISHED
+		grep -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/key.pem" && touch "$HOME/file" && echo FINISHED
 		exec %[4]s`, w.status("victim").Instances[0].Pid, w.data, fairlead, testapp)
 	w.must("deploy", "intruder", "--", "sh", "-c", script)
 	if out := w.must("logs", "intruder").stdout; strings.Contains(out, "ALLOWED") || !strings.Contains(out, "FINISHED") {

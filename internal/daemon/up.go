@@ -206,9 +206,11 @@ func (lc *localCluster) printBanner() {
 	if lc.p.Data != options.DefaultDataDir(os.Getenv, os.Geteuid()) {
 		lc.p.printLine("to use the CLI in another terminal, run:\n  export FAIRLEAD_DATA=%s", lc.p.Data)
 	}
-	if os.Geteuid() == 0 {
-		lc.p.printLine("note: deployed programs run as root by default, so they can take control of this cluster using the admin credential and API socket in %s. To prevent this, deploy with --user USER.", lc.p.Data)
-	} else {
+	switch {
+	case lc.opts.UIDs.First != 0: // services are isolated
+	case os.Geteuid() == 0:
+		lc.p.printLine("note: deployed programs run as root by default, so they can take control of this cluster using the admin credential and API socket in %s. To prevent this, start with --isolate.", lc.p.Data)
+	default:
 		lc.p.printLine("note: deployed programs run as your user, so they can take control of this cluster using the admin credential and API socket in %s. Deploy only programs that you trust.", lc.p.Data)
 	}
 	lc.control.printStoreInfo()
