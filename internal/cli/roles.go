@@ -88,6 +88,8 @@ type upCmd struct {
 	storeFlag
 	minReadyFlag
 	artifactsFlag
+	registryFlag
+	imageCacheFlag
 	secretKeyFlags
 	reconnectFlag
 	regionFlag
@@ -108,8 +110,8 @@ func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Instances: cmd.instanceOptions(false),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
-		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, ImageCacheBytes: int64(cmd.ImageCacheSize), Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
 
@@ -126,6 +128,7 @@ type controlCmd struct {
 	storeFlag
 	minReadyFlag
 	artifactsFlag
+	registryFlag
 	secretKeyFlags
 	reconnectFlag
 	regionFlag
@@ -140,7 +143,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 
@@ -171,6 +174,8 @@ func (cmd *gatewayCmd) Run(c *invocation) error {
 }
 
 type hostCmd struct {
+	registryFlag
+	imageCacheFlag
 	instanceFlags
 	joinFlags
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
@@ -184,7 +189,8 @@ type hostCmd struct {
 func (cmd *hostCmd) Run(c *invocation) error {
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
-		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, DrainTimeout: cmd.DrainTimeout,
+		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, ImageCacheBytes: int64(cmd.ImageCacheSize),
+		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry,
 	})
 }
 

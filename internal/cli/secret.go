@@ -16,10 +16,11 @@ import (
 )
 
 type secretCmd struct {
-	List     secretListCmd     `cmd:"" default:"withargs" help:"List secrets."`
-	Set      secretSetCmd      `cmd:"" help:"Create a secret, or add a version that replaces all of its values."`
-	Describe secretDescribeCmd `cmd:"" help:"Show a secret's versions, keys and users, but not its values."`
-	Delete   secretDeleteCmd   `cmd:"" help:"Delete a secret that is not in use."`
+	List        secretListCmd        `cmd:"" default:"withargs" help:"List secrets."`
+	Set         secretSetCmd         `cmd:"" help:"Create a secret, or add a version that replaces all of its values."`
+	SetRegistry secretSetRegistryCmd `cmd:"" name:"set-registry" help:"Store image registry credentials, for use with deploy --pull-secret."`
+	Describe    secretDescribeCmd    `cmd:"" help:"Show a secret's versions, keys and users, but not its values."`
+	Delete      secretDeleteCmd      `cmd:"" help:"Delete a secret that is not in use."`
 }
 
 type secretSetCmd struct {
@@ -36,13 +37,17 @@ func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	req := &fairleadv1.SetSecretRequest{Name: cmd.Name, Values: values}
+	return setSecret(c, cl, cmd.Name, values)
+}
+
+func setSecret(c *invocation, cl *client, secret string, values service.SecretValues) error {
+	req := &fairleadv1.SetSecretRequest{Name: secret, Values: values}
 	return callAndPrint(c, cl.secrets.SetSecret, req, func(m *fairleadv1.SetSecretResponse) {
 		version := latestSecretVersion(m.GetSecret()).GetVersion()
 		if m.GetUnchanged() {
-			c.out.line("secret %s is unchanged at version %d", cmd.Name, version)
+			c.out.line("secret %s is unchanged at version %d", secret, version)
 		} else {
-			c.out.line("secret %s is now at version %d", cmd.Name, version)
+			c.out.line("secret %s is now at version %d", secret, version)
 		}
 		outdated := slices.DeleteFunc(m.GetSecret().GetUsers(), func(u *fairleadv1.SecretUser) bool {
 			return u.GetVersion() == 0 || m.GetUnchanged() // pull secrets need no deploy

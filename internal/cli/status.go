@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -178,7 +179,14 @@ func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
 	for _, r := range revisions {
 		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
-	p.printTable("REVISION STATE CREATED DIGEST REASON", rows)
+	header := "REVISION STATE CREATED DIGEST REASON"
+	if slices.ContainsFunc(revisions, func(r *fairleadv1.RevisionStatus) bool { return r.GetImage() != "" }) {
+		header = strings.Replace(header, "REASON", "IMAGE REASON", 1)
+		for i, r := range revisions {
+			rows[i] = slices.Insert(rows[i], len(rows[i])-1, orDash(shortImage(r.GetImage())))
+		}
+	}
+	p.printTable(header, rows)
 }
 
 // shortDigest returns the first 12 hex digits of a digest.

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
@@ -125,7 +126,8 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
 		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
+		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
+		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
@@ -31,9 +32,14 @@ type hostConfig struct {
 	enroll.Config
 	options.Instances
 	zone          string
+	images        host.ImageConfig
 	advertise     netip.Addr    // address at which gateways reach the instances
 	keepInstances bool          // leave instances running on shutdown
 	drainTimeout  time.Duration // how long shutdown waits for instances to move
+}
+
+func imageConfig(insecureRegistries []string, cacheBytes int64) host.ImageConfig {
+	return host.ImageConfig{Registry: image.Client{Insecure: insecureRegistries}, CacheBytes: cacheBytes}
 }
 
 func openHost(p *process, cfg hostConfig) (*hostRole, error) {
@@ -45,7 +51,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	}
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: controlDialOptions(h.keys, cfg.Servers),
-		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
+		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers, Images: cfg.images,
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes,
 		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last),
 		DialGateway: func(name string) []grpc.DialOption {
@@ -94,7 +100,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	h, err := openHost(p, hostConfig{
-		Config: joinConfig(identity.Host, o.Join), Instances: o.Instances,
+		Config: joinConfig(identity.Host, o.Join), images: imageConfig(o.InsecureRegistries, o.ImageCacheBytes), Instances: o.Instances,
 		zone: o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
 	})
 	if err != nil {

@@ -2211,7 +2211,9 @@ type RevisionStatus struct {
 	// The reason code of its failed deploy, if any.
 	ReasonCode string `protobuf:"bytes,6,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The name in its template, if any. Traffic, rollback and log requests accept either name.
-	Alias         string `protobuf:"bytes,10,opt,name=alias,proto3" json:"alias,omitempty"`
+	Alias string `protobuf:"bytes,10,opt,name=alias,proto3" json:"alias,omitempty"`
+	// Its container image, if any, as NAME[:TAG]@DIGEST.
+	Image         string `protobuf:"bytes,11,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2291,6 +2293,13 @@ func (x *RevisionStatus) GetReasonCode() string {
 func (x *RevisionStatus) GetAlias() string {
 	if x != nil {
 		return x.Alias
+	}
+	return ""
+}
+
+func (x *RevisionStatus) GetImage() string {
+	if x != nil {
+		return x.Image
 	}
 	return ""
 }
@@ -5783,7 +5792,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12#\n" +
 	"\rrequest_group\x18\x03 \x01(\tR\frequestGroup\x12\x10\n" +
-	"\x03tag\x18\x04 \x01(\tR\x03tag\"\xdc\x01\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\"\xf2\x01\n" +
 	"\x0eRevisionStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -5794,7 +5803,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vreason_code\x18\x06 \x01(\tR\n" +
 	"reasonCode\x12\x14\n" +
 	"\x05alias\x18\n" +
-	" \x01(\tR\x05alias\"\xf1\x02\n" +
+	" \x01(\tR\x05alias\x12\x14\n" +
+	"\x05image\x18\v \x01(\tR\x05image\"\xf1\x02\n" +
 	"\x0eInstanceStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x1a\n" +

@@ -50,6 +50,8 @@ type ControlPlane struct {
 	// MaxArtifactBytes is the total size above which unreferenced artifacts are deleted early. Zero
 	// means no limit.
 	MaxArtifactBytes int64
+	// InsecureRegistries lists the image registries that may use plain HTTP.
+	InsecureRegistries []string
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
 	// ReconnectFloor is how many clients may connect per 10 s; zero means 500. The limit rises to 5% of
@@ -75,6 +77,7 @@ type Up struct {
 	ControlPlane
 	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
 	Zones                         []string // one host per zone; empty means a single host
+	ImageCacheBytes               int64    // zero means 10 GiB
 	KeepInstances                 bool
 	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
 	Proxy                         Proxy
@@ -117,6 +120,9 @@ type Host struct {
 	KeepInstances bool   // leave instances running on shutdown
 	// DrainTimeout limits how long shutdown waits for instances to move to other hosts.
 	DrainTimeout time.Duration
+	// InsecureRegistries lists the image registries that may use plain HTTP.
+	InsecureRegistries []string
+	ImageCacheBytes    int64 // zero means 10 GiB
 }
 
 // Prober configures `fairlead prober`.

@@ -86,8 +86,12 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 			hosts = append(hosts, s.Host)
 		}
 	}
+	timeout := prepareTimeout
+	if rev.Template.IsContainer() {
+		timeout = pullTimeout
+	}
 	return forEachParallel(hosts, func(host string) error {
-		err := st.send(ctx, r, host, prepareTimeout, func(ctx context.Context) error {
+		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if errors.Is(err, errcode.Invalid) {

@@ -33,6 +33,9 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return Result{}, err
 	}
+	if err := w.pinImage(ctx, &d.Template); err != nil {
+		return Result{}, err
+	}
 	d.Author = r.Author
 	defer w.Artifacts.PauseGC()()
 	err = retryOnConflict(func() (err error) {

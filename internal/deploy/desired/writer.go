@@ -13,6 +13,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -29,6 +30,7 @@ type Writer struct {
 	Store     store.Store
 	State     *state.Reader
 	Artifacts *artifact.Store
+	Registry  image.Client
 	// MinReady is how long the controller requires an instance to stay live.
 	MinReady time.Duration
 	Secrets  *secret.Store

@@ -23,7 +23,7 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 		return out
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
-		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
+		d.Generation, by, d.At, d.Instances, describeProgram(d.Template))
 	out.Add("DesiredTraffic", "Requested traffic split, in percent: {traffic}.", formatTrafficSplit(d.Traffic))
 	if now := e.stored.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "The previous settings apply until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
@@ -36,6 +36,11 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
 	}
 	return out
+}
+
+// describeProgram returns the template's pinned image, if any, followed by its command.
+func describeProgram(t service.Template) string {
+	return strings.TrimSpace(t.Container.PinnedImage() + " " + service.ShellQuote(slices.Concat(t.Command, t.Container.Args)))
 }
 
 func (e *explainer) corruptRecordAlerts(kind string) (out alert.List) {
@@ -179,6 +184,9 @@ func (e *explainer) describePublishedRoutes() (out alert.List) {
 func (e *explainer) describeRevisions() (out alert.List) {
 	for _, doc := range e.stored.Revisions {
 		out = append(out, e.describeRetention(doc.Value)...)
+		if r := doc.Value; r.Template.IsContainer() && len(r.Slots) > 0 {
+			out.Add("RevisionImage", "{revision} runs the image {image}.", r.Name, r.Template.Container.PinnedImage())
+		}
 	}
 	return out
 }

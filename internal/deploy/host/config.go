@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -63,6 +64,7 @@ type Config struct {
 	// MaxLogSize is the size in bytes at which an instance's log is rotated. The default is 8 MiB. One
 	// rotated file of about that size is retained.
 	MaxLogSize int64
+	Images     ImageConfig
 	// KeepInstances leaves instances running when Run returns, so that they can be adopted later.
 	KeepInstances bool
 	// LeaveTimeout limits how long shutdown waits for other hosts to take over. Zero disables waiting.
@@ -74,6 +76,13 @@ type Config struct {
 	Logger *slog.Logger
 	// Now is the clock for port reuse delays and generated IDs. The default is time.Now.
 	Now func() time.Time
+}
+
+// ImageConfig configures how a host downloads and stores container images.
+type ImageConfig struct {
+	Registry image.Client
+	// CacheBytes is the size above which unused images are deleted. The default is 10 GiB.
+	CacheBytes int64
 }
 
 // Timing holds the host's timeouts and intervals. Zero fields use the defaults in parentheses.

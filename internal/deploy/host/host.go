@@ -110,7 +110,10 @@ func (h *Host) assemble(cfg Config) error {
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
 	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
-	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Log: h.log}
+	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
+	if l.containers, err = h.newContainerDriver(); err != nil {
+		return err
+	}
 	l.selfReports, err = selfreport.Open(h.dir, sv, cfg.Metrics) // last, because it opens a listener
 	return err
 }
@@ -173,6 +176,7 @@ func (h *Host) startMaintenance() {
 	timing := h.cfg.Timing
 	every(oomCheckInterval, h.supervisor.killAfterOOM)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
+	every(time.Minute, h.launcher.containers.Images.Trim)
 	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, digests := h.supervisor.resourcesInUse()
 		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {

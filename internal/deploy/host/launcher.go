@@ -14,11 +14,13 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -43,6 +45,7 @@ type launcher struct {
 	hostID      string // the state directory's random ID
 	processes   driver.Driver
 	sandbox     *sandbox
+	containers  *container.Driver
 	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
@@ -50,7 +53,12 @@ type launcher struct {
 }
 
 // driverFor returns the driver that runs a template's instances.
-func (l *launcher) driverFor(service.Template) driver.Driver { return l.processes }
+func (l *launcher) driverFor(t service.Template) driver.Driver {
+	if t.IsContainer() {
+		return l.containers
+	}
+	return l.processes
+}
 
 // prepare checks that the template can run here, and downloads what it needs.
 func (l *launcher) prepare(ctx context.Context, t service.Template) error {
@@ -70,6 +78,9 @@ func (l *launcher) checkTemplate(t service.Template) error {
 		if k == "" || strings.ContainsAny(k, "=\x00") || strings.Contains(t.Env[k], "\x00") {
 			return errcode.New(errcode.Invalid, "", "cannot set environment variable %q", k)
 		}
+	}
+	if t.IsContainer() {
+		return nil // the user is one of the image's accounts
 	}
 	_, err := process.LookupUser(t.User)
 	return err
@@ -120,7 +131,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if l.certs.Enabled() {
 		recipient := inst.rec.certRecipient()
 		l.certs.Install(ctx, recipient)
-		spec.Mounts = append(spec.Mounts, driver.Mount{Source: recipient.CertDir(), Target: recipient.CertDir()})
+		spec.Mounts = append(spec.Mounts, driver.Mount{Source: recipient.CertDir(), Target: inst.rec.identityDir()})
 	}
 	if err := l.sandbox.createCgroup(inst.rec); err != nil {
 		return err
@@ -158,7 +169,7 @@ func (l *launcher) environment(r instanceRecord) map[string]string {
 	})
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {
-		env[envIdentity] = r.certRecipient().CertDir()
+		env[envIdentity] = r.identityDir()
 	}
 	if servers := l.relays.viewServers(r.ID); len(servers) > 0 {
 		env[envServers] = strings.Join(servers, ",")
@@ -201,5 +212,5 @@ func removeTree(dir string) error {
 		}
 		return nil // RemoveAll reports unreadable entries
 	})
-	return errors.Join(werr, os.RemoveAll(dir))
+	return errors.Join(werr, userns.RemoveAll(dir))
 }

@@ -26,6 +26,7 @@ const (
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
 	dirUsers      = "users"
+	dirImages     = "containers"
 	dirIdentities = "identities"
 	fileFence     = "fence.json" // highest accepted leader epochs, for rejecting stale leaders
 	fileRelays    = "relays.json"

@@ -85,10 +85,12 @@ func (sv *supervisor) resourcesInUse() (services map[string][]certs.Instance, ar
 	services, artifacts = map[string][]certs.Instance{}, map[string]bool{}
 	for _, s := range sv.slots {
 		services[s.rec.Assignment.Service] = nil
+		artifacts[s.rec.Assignment.Template.Container.Digest] = true
 		artifacts[s.rec.Assignment.Template.Artifact] = true
 	}
 	for _, inst := range sv.instances {
 		a := &inst.rec.Assignment
+		artifacts[a.Template.Container.Digest] = true
 		artifacts[a.Template.Artifact] = true
 		if inst.running() {
 			services[a.Service] = append(services[a.Service], inst.rec.certRecipient())

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -98,7 +99,9 @@ type Config struct {
 	// MaxArtifactsTotal is the total size in bytes above which unreferenced artifacts are deleted
 	// early. Zero means no limit.
 	MaxArtifactsTotal int64
-	Log               *slog.Logger // optional
+	// ImageRegistry resolves image tags.
+	ImageRegistry image.Client
+	Log           *slog.Logger // optional
 }
 
 func authenticatedName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
@@ -191,7 +194,7 @@ func New(c Config) *API {
 			return ok
 		},
 	}
-	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets}
+	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 

@@ -104,6 +104,7 @@ func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairlead
 		return &fairleadv1.RevisionStatus{
 			Name: r.Name, State: string(c.RevisionState(r)), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt),
 			Reason: r.Reason, ReasonCode: r.Code, Alias: r.Template.Metadata.Name,
+			Image: r.Template.Container.PinnedImage(),
 		}
 	})
 }

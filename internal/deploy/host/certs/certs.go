@@ -55,7 +55,9 @@ type Manager struct {
 	Issuer    Issuer
 	Dir       string
 	Connected func() bool // reports whether the control plane is reachable
-	Log       *slog.Logger
+	// Renewed is called after a running instance's copy has been replaced.
+	Renewed func(context.Context, Instance) error
+	Log     *slog.Logger
 
 	mu     sync.Mutex           // serializes renewals
 	outage logthrottle.Throttle // limits warnings while renewals fail
@@ -113,7 +115,7 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 			continue
 		}
 		for _, inst := range instances {
-			if err := m.copyToInstance(inst); err != nil {
+			if err := errors.Join(m.copyToInstance(inst), m.Renewed(ctx, inst)); err != nil {
 				m.Log.Warn("cannot update an instance's certificate", "instance", inst.ID, "error", err)
 			}
 		}

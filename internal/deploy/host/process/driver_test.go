@@ -33,13 +33,15 @@ func TestLaunch_Steps(t *testing.T) {
 	dir := t.TempDir()
 	limited := sh(`test "$(cat ` + dir + `/cgroup.procs)" = $$ && exit 5`)
 	limited.Cgroups = []string{dir}
+	reader := sh("exit $(cat <&4)")
+	reader.Input = []byte("6")
 	sleeper := shim.Step{Command: sh("exec sleep 700")}
 	for name, c := range map[string]struct {
 		steps []shim.Step
 		want  string // the exit status; empty if the launch fails
 	}{
 		"joins cgroups first": {[]shim.Step{{Command: limited}}, "exit status 5"},
-		"reads input":         {[]shim.Step{{Command: sh("exit $(cat <&4)"), Input: []byte("6")}}, "exit status 6"},
+		"reads input":         {[]shim.Step{{Command: reader}}, "exit status 6"},
 		"follows a PID file": {[]shim.Step{
 			{Command: sh("sleep 700 & echo $! >" + dir + "/pid"), PIDFile: dir + "/pid"},
 			{Command: sh("echo >&3; exec sleep 700"), Role: shim.Helper, AwaitReady: true},

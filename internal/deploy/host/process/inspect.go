@@ -1,6 +1,7 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -44,6 +45,22 @@ func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.Soc
 			"connections; resume it with kill -CONT %[1]d", pid)
 	}
 	return s
+}
+
+// HasHiddenSocket reports whether something listens on addr while the workload has a process whose
+// sockets the host may not list, as in a rootless container that has switched users.
+func (inst *Instance) HasHiddenSocket(addr netip.AddrPort) bool {
+	if !slices.ContainsFunc(withDescendants(inst.PID()), func(pid int) bool {
+		_, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+		return errors.Is(err, os.ErrPermission)
+	}) {
+		return false
+	}
+	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
+	return slices.ContainsFunc(listeners, func(l listener) bool {
+		r, _ := matchListeners([]netip.AddrPort{l.addr}, addr)
+		return r != unreachable
+	})
 }
 
 // socketMatch is an instance's listening socket, or an optional explanation of why it has none.

@@ -99,6 +99,9 @@ func ReadRecord(stateDir string) ([]byte, error) {
 // PID implements [driver.Instance].
 func (inst *Instance) PID() int { return inst.status.PID }
 
+// MainInput returns the input of the main step, which the shim keeps in memory.
+func (inst *Instance) MainInput() []byte { return inst.status.Main.Input }
+
 // Wait implements [driver.Instance]. If the shim was killed, it kills the instance's processes.
 func (inst *Instance) Wait(ctx context.Context) (driver.Exit, error) {
 	var exit shim.Exit

@@ -43,6 +43,8 @@ type Command struct {
 	Credential *syscall.Credential
 	// Cgroups lists cgroup directories that the process joins before its first instruction.
 	Cgroups []string
+	// Input, if set, can be read once from a pipe at file descriptor 4.
+	Input []byte
 }
 
 // Role is the purpose of a [Step].
@@ -66,8 +68,10 @@ type Step struct {
 	PIDFile string
 	// AwaitReady delays the next step until the command writes to file descriptor 3.
 	AwaitReady bool
-	// Input, if set, can be read once from a pipe at file descriptor 4.
-	Input []byte
+	// OutputPath, if set, is a file that receives the command's output instead of the log.
+	OutputPath string
+	// StopSignal replaces SIGTERM for the [Main] step, if set.
+	StopSignal syscall.Signal
 }
 
 // Op is the operation of a [Request].

@@ -71,13 +71,13 @@ func (r *reaper) reapLocked() bool {
 }
 
 // spawn starts a child, and returns its ID and a channel that receives its exit status.
-func (r *reaper) spawn(cmd Command, outputFD uintptr, extraFDs ...uintptr) (int, <-chan syscall.WaitStatus, error) {
+func (r *reaper) spawn(cmd Command, outputFD, readyFD uintptr) (int, <-chan syscall.WaitStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
 		return 0, nil, errors.New("the instance has exited")
 	}
-	pid, err := startProcess(cmd, outputFD, extraFDs)
+	pid, err := startProcess(cmd, outputFD, readyFD)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -92,7 +92,7 @@ func (s *shim) exec(cmd Command, conn io.Reader) (result ExecResult) {
 	}
 	defer r.Close()
 	defer w.Close()
-	pid, exited, err := s.children.spawn(cmd, w.Fd())
+	pid, exited, err := s.children.spawn(cmd, w.Fd(), closedFD)
 	if err != nil {
 		return ExecResult{Failure: asFailure(err)}
 	}

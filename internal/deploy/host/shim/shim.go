@@ -38,6 +38,7 @@ type shim struct {
 	output   *outputCopier
 	exitFile *os.File
 
+	stopSignal   syscall.Signal
 	mainExited   <-chan syscall.WaitStatus
 	helperFailed chan string // receives a description
 	stops        chan Op     // OpTerminate or OpKill
@@ -119,7 +120,7 @@ func (s *shim) awaitExit() (exit Exit) {
 				kill()
 			} else if graceEnd == nil {
 				graceEnd = time.After(s.spec.GracePeriod)
-				s.children.signalGroup(pid, syscall.SIGTERM)
+				s.children.signalGroup(pid, s.stopSignal)
 				s.children.signalGroup(pid, syscall.SIGCONT)
 			}
 		case <-graceEnd:

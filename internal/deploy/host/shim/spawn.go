@@ -10,19 +10,32 @@ import (
 	"time"
 )
 
-// startProcess starts cmd with outputFD as its standard output and error, followed by extraFDs. No
+// startProcess starts cmd with outputFD as its standard output and error, followed by readyFD. No
 // other goroutine may wait for child processes meanwhile.
 //
 // A process can be created directly in a cgroup only with cgroup v2. Tracing works with both
 // versions: it stops the process before its first instruction, so that it can be moved.
-func startProcess(cmd Command, outputFD uintptr, extraFDs []uintptr) (int, error) {
+func startProcess(cmd Command, outputFD, readyFD uintptr) (int, error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		return 0, err
 	}
 	defer null.Close()
+	inputFD := closedFD
+	if cmd.Input != nil {
+		r, w, err := os.Pipe()
+		if err != nil {
+			return 0, err
+		}
+		defer r.Close()
+		inputFD = r.Fd()
+		go func() {
+			defer w.Close()
+			_, _ = w.Write(cmd.Input) // the command need not read it
+		}()
+	}
 	attr := &syscall.ProcAttr{
-		Dir: cmd.Dir, Files: append([]uintptr{null.Fd(), outputFD, outputFD}, extraFDs...),
+		Dir: cmd.Dir, Files: []uintptr{null.Fd(), outputFD, outputFD, readyFD, inputFD},
 		Sys: &syscall.SysProcAttr{
 			Setsid: true, Credential: cmd.Credential, Pdeathsig: syscall.SIGKILL, Ptrace: len(cmd.Cgroups) > 0,
 		},

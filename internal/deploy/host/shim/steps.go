@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"strconv"
@@ -33,10 +34,11 @@ func (s *shim) start() error {
 		switch step.Role {
 		case Main:
 			s.status.PID, s.status.Main, s.mainExited = pid, step.Command, exited
+			s.stopSignal = cmp.Or(step.StopSignal, syscall.SIGTERM)
 		case Helper:
 			s.status.Helpers = append(s.status.Helpers, pid)
 			go func() {
-				s.helperFailed <- fmt.Sprintf("killed because %s ended with code %d", step.Path, Code(<-exited))
+				s.helperFailed <- fmt.Sprintf("killed because %s ended with code %d", step.Args[0], Code(<-exited))
 			}()
 		case Setup:
 			if err := awaitSuccess(step, exited, deadline); err != nil {
@@ -77,35 +79,31 @@ func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitS
 
 // spawnStep starts a step's command with its extra file descriptors, and waits until it is ready.
 func (s *shim) spawnStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
-	inputFD := closedFD
-	if step.Input != nil {
-		r, w, err := os.Pipe()
+	outputFD := uintptr(outputWriteFD)
+	if step.OutputPath != "" {
+		f, err := os.Create(step.OutputPath)
 		if err != nil {
 			return 0, nil, err
 		}
-		defer r.Close()
-		inputFD = r.Fd()
-		go func() {
-			defer w.Close()
-			_, _ = w.Write(step.Input) // the command need not read it
-		}()
+		defer f.Close()
+		outputFD = f.Fd()
 	}
 	if !step.AwaitReady {
-		return s.children.spawn(step.Command, outputWriteFD, closedFD, inputFD)
+		return s.children.spawn(step.Command, outputFD, closedFD)
 	}
 	ready, w, err := os.Pipe()
 	if err != nil {
 		return 0, nil, err
 	}
 	defer ready.Close()
-	pid, exited, err := s.children.spawn(step.Command, outputWriteFD, w.Fd(), inputFD)
+	pid, exited, err := s.children.spawn(step.Command, outputFD, w.Fd())
 	w.Close()
 	if err != nil {
 		return 0, nil, err
 	}
 	_ = ready.SetReadDeadline(deadline) // pipes support deadlines
 	if _, err := ready.Read(make([]byte, 1)); err != nil {
-		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Path, err)
+		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Args[0], err)
 	}
 	return pid, exited, nil
 }

@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type registryFlag struct {
+	InsecureRegistry []string `name:"insecure-registry" placeholder:"HOST[:PORT]" help:"Allow plain HTTP to these image registries. Loopback addresses are always allowed."`
+}
+
+type imageCacheFlag struct {
+	ImageCacheSize byteSize `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. Default: ${default}."`
+}
+
+// byteSize is a flag value such as 512Mi.
+type byteSize int64
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (s *byteSize) UnmarshalText(text []byte) error {
+	n, err := manifest.ParseMemory(string(text))
+	if err != nil || n == 0 {
+		return fmt.Errorf("invalid size %q: use a positive size such as 512Mi or 20G", text)
+	}
+	*s = byteSize(n)
+	return nil
+}
+
+type secretSetRegistryCmd struct {
+	Name          string `arg:"" help:"Name of the secret."`
+	Server        string `name:"server" required:"" placeholder:"HOST[:PORT]" help:"The registry, such as ghcr.io or docker.io."`
+	Username      string `name:"username" required:"" help:"Account on the registry."`
+	PasswordStdin bool   `name:"password-stdin" required:"" help:"Read the password or token from standard input."`
+}
+
+func (cmd *secretSetRegistryCmd) Run(c *invocation, cl *client) error {
+	password, err := readSecretFile("-", c.env.Stdin)
+	if err != nil {
+		return errcode.Wrap(errcode.Invalid, "pipe the password to this command", err)
+	}
+	creds, err := image.NewCredentials(cmd.Server, cmd.Username, strings.TrimRight(string(password), "\r\n"))
+	if err != nil {
+		return err
+	}
+	return setSecret(c, cl, cmd.Name, service.SecretValues{image.SecretKey: creds})
+}
+
+// shortImage abbreviates the digest in an image reference.
+func shortImage(reference string) string {
+	if name, digest, ok := strings.Cut(reference, "@"); ok {
+		return name + "@" + shortDigest(digest)
+	}
+	return reference
+}

@@ -1,0 +1,79 @@
+package container
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/portforward"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const thisProgram = "/proc/self/exe"
+
+// toolPath returns the path of a program on the host, or "" if it is not installed. Debian puts runc
+// in /usr/sbin, which is not in an ordinary user's PATH.
+func toolPath(name string) string {
+	for _, candidate := range []string{name, "/usr/sbin/" + name} {
+		if path, err := exec.LookPath(candidate); err == nil {
+			return path
+		}
+	}
+	return ""
+}
+
+func requireTools(names ...string) error {
+	for _, name := range names {
+		if toolPath(name) == "" {
+			return errcode.New(errcode.Invalid, "", "containers need the program %s; install it on the host", name)
+		}
+	}
+	return nil
+}
+
+func runcCommand(ref driver.Ref, args ...string) []string {
+	return append([]string{toolPath("runc"), "--root", bundlePath(ref.StateDir, dirRunc)}, args...)
+}
+
+// nsenterCommand returns a prefix that runs a command as root in the user namespace of process pid.
+// args can select further namespaces.
+func nsenterCommand(ids userns.Mapping, pid string, args ...string) []string {
+	if ids.Rootless {
+		args = append(args, "--user", "--preserve-credentials")
+	}
+	return append([]string{toolPath("nsenter"), "--target", pid}, args...)
+}
+
+// hostCommand returns a command that the shim runs outside the container. It must not get the
+// container's environment, which could control it through variables such as LD_PRELOAD.
+func hostCommand(ref driver.Ref, args ...string) shim.Command {
+	env := map[string]string{"PATH": os.Getenv("PATH"), driver.EnvInstance: ref.ID}
+	return shim.Command{Path: args[0], Args: args, Dir: bundlePath(ref.StateDir), Env: process.FormatEnv(env)}
+}
+
+// startSteps returns the steps that create a container, connect it, and only then run its program.
+func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
+	input, err := json.Marshal(b)
+	creator := hostCommand(spec.Ref, creatorName)
+	creator.Path, creator.Input, creator.Cgroups = thisProgram, input, spec.Cgroups
+	steps := []shim.Step{
+		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal},
+	}
+	if b.Network.private() {
+		outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,
+			"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
+		inbound := hostCommand(spec.Ref, portforward.Args(
+			spec.Addr.String(), b.Network.address().String(), nsenterCommand(b.IDs, shim.MainPID, "--net"))...)
+		inbound.Path = thisProgram
+		log := bundlePath(spec.StateDir, fileNetworkLog)
+		steps = append(steps,
+			shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log},
+			shim.Step{Command: inbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
+	}
+	start := hostCommand(spec.Ref, runcCommand(spec.Ref, "start", b.ID)...)
+	return append(steps, shim.Step{Command: start, Role: shim.Setup}), err
+}

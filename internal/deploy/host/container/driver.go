@@ -1,0 +1,173 @@
+// Package container runs instances from container images with runc, as root or rootless. The
+// container's first process is a child of the instance's shim, so it is supervised, stopped and adopted
+// like any other process. ADR 0045 explains the design.
+package container
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+// Entries of a container's bundle directory.
+const (
+	dirRoot        = "rootfs"
+	dirUpper       = "upper" // the writable layer
+	dirWork        = "work"  // used by overlayfs
+	dirRunc        = "runc"
+	fileError      = "error.json"
+	fileHosts      = "hosts"
+	filePID        = "pid"
+	fileProcess    = "process.json" // the main process's settings, without arguments and environment
+	fileResolvConf = "resolv.conf"
+	fileRuncLog    = "runc.log"
+	fileNetworkLog = "network.log"
+)
+
+// startPullTimeout limits how long Start waits for an image. The download continues afterwards.
+const startPullTimeout = time.Minute
+
+// Driver implements [driver.Driver] for templates with an image.
+type Driver struct {
+	Images *imagecache.Cache
+	// IDs must be the mapping with which the images were unpacked.
+	IDs userns.Mapping
+	// PullSecret returns the Docker config.json file that the named secret holds.
+	PullSecret func(ctx context.Context, name string) ([]byte, error)
+}
+
+func bundlePath(stateDir string, elem ...string) string {
+	return filepath.Join(stateDir, "bundle", filepath.Join(elem...))
+}
+
+// runtimeID is the container's name in runc. With cgroup v1, runc names the container's cgroup after
+// it, which selects the group that package cgroup has created, so that the program can read its limits.
+func runtimeID(ref driver.Ref) string { return "fairlead-" + ref.ID }
+
+// Prepare implements [driver.Driver].
+func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
+	_, err := d.prepare(ctx, t)
+	return err
+}
+
+func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Image, error) {
+	if err := requireTools("runc", "nsenter"); err != nil {
+		return imagecache.Image{}, err
+	}
+	img, err := d.Images.Get(ctx, t.Container, func(ctx context.Context) (image.Credentials, error) {
+		if t.Container.PullSecret == "" {
+			return nil, nil
+		}
+		return d.PullSecret(ctx, t.Container.PullSecret)
+	})
+	if err != nil {
+		return img, err
+	}
+	return img, chooseNetwork(t.Container, img.Config).check()
+}
+
+// Start implements [driver.Driver]. It ignores spec.User, and makes the container's user the owner of
+// the files in spec.Mounts.
+func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, error) {
+	pullCtx, cancel := context.WithTimeout(ctx, startPullTimeout)
+	defer cancel()
+	img, err := d.prepare(pullCtx, spec.Template)
+	if err != nil {
+		return nil, err
+	}
+	b, err := d.newBundle(spec, img)
+	if err != nil {
+		return nil, err
+	}
+	steps, err := startSteps(spec, b)
+	if err := cmp.Or(err, os.Mkdir(bundlePath(spec.StateDir), 0o700)); err != nil {
+		return nil, err
+	}
+	main, err := process.Launch(ctx, spec, steps...)
+	if err != nil {
+		return nil, startError(spec.StateDir, err)
+	}
+	return &instance{Instance: main, ref: spec.Ref, bundle: b}, nil
+}
+
+func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
+	c := spec.Template.Container
+	var net network
+	if spec.Addr.Port() != 0 {
+		net = chooseNetwork(c, img.Config)
+	}
+	main, err := newProcess(spec, img.Config, net)
+	return bundle{
+		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Network: net,
+		Layers: img.Layers, EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
+		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
+		StopSignal: stopSignal(img.Config.StopSignal),
+		Spec: specs.Spec{
+			Version: specs.Version, Hostname: hostname(spec.ID), Process: main,
+			Root:   &specs.Root{Path: dirRoot, Readonly: c.ReadOnlyRoot},
+			Mounts: mounts(spec, !d.IDs.Rootless || net.private()),
+			Linux:  linuxSettings(spec, net),
+		},
+	}, err
+}
+
+// startError returns the cause of a failed start. The shim knows only which step failed.
+func startError(stateDir string, shimErr error) error {
+	if cause := new(errcode.Error); readJSON(bundlePath(stateDir, fileError), cause) == nil {
+		return cause
+	}
+	if log, _ := os.ReadFile(bundlePath(stateDir, fileNetworkLog)); len(log) > 0 {
+		return fmt.Errorf("%w; output of the last network helper: %.500q", shimErr, bytes.TrimSpace(log))
+	}
+	return shimErr
+}
+
+// Adopt implements [driver.Driver].
+func (*Driver) Adopt(ref driver.Ref) (driver.Instance, error) {
+	main, err := process.Attach(ref)
+	if err != nil {
+		return nil, err
+	}
+	inst := &instance{Instance: main, ref: ref}
+	if main.PID() != 0 {
+		if err := json.Unmarshal(main.MainInput(), &inst.bundle); err != nil {
+			return nil, fmt.Errorf("cannot read the settings of container %s: %w", ref.ID, err)
+		}
+	}
+	return inst, nil
+}
+
+// Cleanup implements [driver.Driver].
+func (*Driver) Cleanup(ref driver.Ref) error {
+	return errors.Join(deleteContainer(ref), userns.RemoveAll(bundlePath(ref.StateDir)))
+}
+
+// deleteContainer kills the container, if it exists, and removes its cgroups.
+func deleteContainer(ref driver.Ref) error {
+	if _, err := os.Stat(bundlePath(ref.StateDir, dirRunc, runtimeID(ref))); err != nil {
+		return fsutil.IgnoreNotExist(err)
+	}
+	args := runcCommand(ref, "delete", "--force", runtimeID(ref))
+	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("cannot delete container %s: %w: %s", ref.ID, err, bytes.TrimSpace(out))
+	}
+	return nil
+}

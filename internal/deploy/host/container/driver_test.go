@@ -1,0 +1,173 @@
+//go:build integration
+
+package container
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver/drivertest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newDriver returns a driver that has cached img, and a template for it. The registry is then gone.
+func newDriver(t *testing.T, img imagetest.Manifest) (*Driver, service.Template) {
+	dir, registry := t.TempDir(), imagetest.StartRegistry(t)
+	defer registry.Stop()
+	t.Cleanup(func() { must(t, userns.RemoveAll(dir)) })
+	d := &Driver{IDs: userns.Detect(), Images: imagecache.Open(t.Context(), imagecache.Config{
+		Dir: dir, IDs: userns.Detect(), InUse: func() map[string]bool { return nil }, Log: slog.New(slog.DiscardHandler),
+	})}
+	tmpl := service.Template{Container: registry.Push(t, "app:1", img), GracePeriod: time.Minute}
+	must(t, d.Prepare(t.Context(), tmpl))
+	return d, tmpl
+}
+
+// testContainer is an instance that is removed at the end of the test.
+type testContainer struct {
+	driver.Instance
+	t    *testing.T
+	d    *Driver
+	spec driver.Spec
+}
+
+func newContainer(t *testing.T, d *Driver, tmpl service.Template, command ...string) *testContainer {
+	tmpl.Command = command
+	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: t.TempDir()}
+	t.Cleanup(func() {
+		inst, err := d.Adopt(ref)
+		must(t, err)
+		must(t, inst.Kill())
+		_, err = inst.Wait(context.Background())
+		must(t, cmp.Or(err, d.Cleanup(ref)))
+	})
+	return &testContainer{t: t, d: d, spec: driver.Spec{
+		Ref: ref, LogPath: filepath.Join(ref.StateDir, "log"), MaxLogSize: 1 << 20,
+		Env: map[string]string{driver.EnvInstance: ref.ID, "PORT": strconv.Itoa(int(ref.Addr.Port()))},
+	}}
+}
+
+func (c *testContainer) start() *testContainer {
+	c.t.Helper()
+	var err error
+	if c.Instance, err = c.d.Start(c.t.Context(), c.spec); err != nil {
+		c.t.Fatalf("%v; log: %s", err, c.log())
+	}
+	return c
+}
+
+func (c *testContainer) log() string {
+	return strings.Join((&logs.File{Path: c.spec.LogPath}).LastLines(100), "\n")
+}
+
+func (c *testContainer) await(ok func() bool) {
+	c.t.Helper()
+	for deadline := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			c.t.Fatalf("timed out; log: %s", c.log())
+		}
+	}
+}
+
+func (c *testContainer) listening() bool { return c.CheckListening(false).Listening }
+
+// check runs shell commands in the container, each of which must succeed.
+func (c *testContainer) check(commands ...string) {
+	c.t.Helper()
+	script := `for c; do eval "$c" || { echo "failed: $c"; exit 1; }; done`
+	res, err := c.Exec(c.t.Context(), append([]string{"sh", "-c", script, "sh"}, commands...))
+	if err != nil || res.Code != 0 {
+		c.t.Errorf("Exec = %d, %v: %s", res.Code, err, res.Output)
+	}
+}
+
+func (c *testContainer) wantExit(code int, sig syscall.Signal) {
+	c.t.Helper()
+	if exit, err := c.Wait(c.t.Context()); err != nil || exit.Code != code || exit.Signal != sig || exit.GraceExpired {
+		c.t.Errorf("exit = %#v, %v; want code %d and signal %d; log: %s", exit, err, code, sig, c.log())
+	}
+}
+
+var httpd = []string{"httpd", "-f", "-p", "$(PORT)"}
+
+func TestDriver_Conformance(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	drivertest.Run(t, drivertest.Config{Driver: d, Template: tmpl, Server: httpd, EndsWithMainProcess: true})
+}
+
+func TestDriver_Settings(t *testing.T) {
+	config := imagetest.Config{
+		Entrypoint: []string{"sh", "-c"}, Cmd: []string{`trap "exit 9" USR2; echo >/dev/stdout && httpd -f -p $PORT & wait`},
+		User: "app", WorkingDir: "/home/app", Env: []string{"A=image", "B=image"}, StopSignal: "USR2",
+	}
+	file := imagetest.File
+	d, tmpl := newDriver(t, imagetest.Image(t, config,
+		append(imagetest.Busybox(t), file("deleted", ""), file("opaque/old", "")),
+		imagetest.Layer{file(".wh.deleted", ""), file("opaque/new", ""), file("opaque/.wh..wh..opq", "")}))
+
+	t.Run("FromImage", func(t *testing.T) {
+		c, identity := newContainer(t, d, tmpl), t.TempDir()
+		must(t, fsutil.WriteFile(identity+"/key", []byte("first")))
+		c.spec.Env["B"], c.spec.Mounts = "template", []driver.Mount{{Source: identity, Target: "/run/id"}}
+		c.start().await(c.listening)
+		c.check(`test "$A $B $PWD" = "image template /home/app"`, "touch own", "grep first /run/id/key",
+			"test ! -e /deleted", `test "$(ls -A /opaque)" = new`, "grep $HOSTNAME /etc/hosts",
+			"grep -E 'CapEff:.0+$' /proc/1/status", "grep Seccomp:.2 /proc/1/status", "grep NoNewPrivs:.1 /proc/1/status")
+		if !d.IDs.SingleID() {
+			c.check(`test "$(id -u):$(id -g):$HOME" = 101:101:/home/app`, "! touch /file")
+		}
+		must(t, cmp.Or(fsutil.WriteFile(identity+"/key", []byte("second")), d.RefreshMount(t.Context(), c.spec.StateDir, identity)))
+		c.check("grep second /run/id/key", "! touch /run/id/key")
+		if mounts, _ := os.ReadFile("/proc/self/mounts"); strings.Contains(string(mounts), c.spec.StateDir) {
+			t.Error("the container's mounts are visible on the host")
+		}
+		must(t, c.Terminate())
+		c.wantExit(9, 0)
+	})
+	t.Run("FromTemplate", func(t *testing.T) {
+		c := newContainer(t, d, tmpl, httpd...)
+		c.spec.Template.User, c.spec.Template.Dir = "root:0", "/new"
+		settings := &c.spec.Template.Container
+		settings.ReadOnlyRoot, settings.EmptyDirs, settings.DropCapabilities = true, []string{"/opaque"}, []string{"chown"}
+		c.start().await(c.listening)
+		c.check("test $(id -u)$PWD = 0/new", "! touch /file", "touch /opaque/file", "test ! -e /opaque/new",
+			"test ! -e /home/app/own", "test ! -e "+c.spec.StateDir, "grep -E 'CapBnd:.0+405fa' /proc/1/status")
+		must(t, c.Terminate()) // httpd has no signal handler
+		c.wantExit(0, syscall.SIGUSR2)
+	})
+	t.Run("RefusedUser", func(t *testing.T) {
+		for _, user := range []string{"root", "missing"} {
+			spec := newContainer(t, d, tmpl).spec
+			spec.Template.User, spec.Template.Container.RunAsNonRoot = user, true
+			if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) {
+				t.Errorf("Start as %s = %v, want Invalid", user, err)
+			}
+		}
+	})
+}

@@ -1,0 +1,116 @@
+//go:build integration && privileged
+
+package container
+
+import (
+	"crypto/rand"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+)
+
+func TestDriver_PrivateNetwork(t *testing.T) {
+	page := strings.Repeat(rand.Text(), 40_000)
+	d, tmpl := newDriver(t, imagetest.Nginx(t, imagetest.File("www/index.html", page)))
+
+	t.Run("TwoInstancesOnOnePort", func(t *testing.T) {
+		for _, c := range []*testContainer{newContainer(t, d, tmpl).start(), newContainer(t, d, tmpl).start()} {
+			c.await(c.listening)
+			var wg sync.WaitGroup
+			for range 50 {
+				wg.Go(func() {
+					if body, err := download("http://" + c.spec.Addr.String()); body != page {
+						t.Errorf("received %d of %d bytes: %v", len(body), len(page), err)
+					}
+				})
+			}
+			wg.Wait()
+			must(t, c.Terminate())
+			c.wantExit(0, 0)
+		}
+	})
+	t.Run("ReachesHost", func(t *testing.T) {
+		server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		defer server.Close()
+		c := newContainer(t, d, tmpl, "sleep", "700")
+		c.spec.Env["FAIRLEAD_URL"] = server.URL
+		if c.start().listening() {
+			t.Error("the forwarder's socket counts as the container's")
+		}
+		c.check("test $PORT = 80", "wget -O- $FAIRLEAD_URL")
+	})
+	t.Run("UnprivilegedUserAndDeadHelper", func(t *testing.T) {
+		for helper := range 2 {
+			c := newContainer(t, d, tmpl, httpd...)
+			c.spec.Template.User = "app"
+			c.start().await(c.listening)
+			main, err := process.Stat(c.PID())
+			must(t, err)
+			helpers := slices.DeleteFunc(shim.Children(main.Parent), func(pid int) bool { return pid == c.PID() })
+			must(t, syscall.Kill(helpers[helper], syscall.SIGKILL))
+			c.wantExit(0, syscall.SIGKILL)
+		}
+	})
+}
+
+func download(url string) (string, error) {
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	res, err := client.Get(url)
+	if err != nil {
+		return "", err
+	}
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	return string(body), err
+}
+
+func TestMemoryLimit(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	hierarchy, err := cgroup.Detect()
+	must(t, err)
+	var group cgroup.Group
+	t.Cleanup(func() { must(t, group.Remove()) })
+	c := newContainer(t, d, tmpl, "sh", "-c",
+		"cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes; exec tail /dev/zero")
+	group = hierarchy.Group(c.spec.ID)
+	must(t, hierarchy.Create(group, service.Resources{MemoryBytes: 32 << 20}))
+	c.spec.Cgroups = group
+	c.start().wantExit(0, syscall.SIGKILL)
+	if !group.OOMKilled() || !strings.Contains(c.log(), fmt.Sprint(32<<20)) {
+		t.Errorf("OOMKilled = %t, log = %q; want a kill, and the limit in the log", group.OOMKilled(), c.log())
+	}
+}
+
+// TestRootless repeats the driver's tests as the user nobody, in a mount namespace that gives that
+// user a TUN device and, optionally, subordinate IDs.
+func TestRootless(t *testing.T) {
+	const script = `mount -t tmpfs tmpfs /dev/net && cd /dev/net && mknod -m 666 tun c 10 200 &&
+		echo "$1" >ids && mount --bind ids /etc/subuid && mount --bind ids /etc/subgid &&
+		touch test && mount --bind "$0" test &&
+		exec setpriv --reuid 65534 --regid 65534 --clear-groups ./test -test.run ^TestDriver_`
+	self, err := os.Executable()
+	must(t, err)
+	for name, ids := range map[string]string{"SubordinateIDs": "nobody:900000:65536", "SingleID": ""} {
+		t.Run(name, func(t *testing.T) {
+			cmd := exec.Command("unshare", "--mount", "sh", "-c", script, self, ids)
+			cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Errorf("%v\n%s", err, out)
+			}
+		})
+	}
+}

@@ -1,0 +1,103 @@
+package container
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	securejoin "github.com/cyphar/filepath-securejoin"
+	"github.com/moby/sys/user"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const maxAccountFileBytes = 4 << 20
+
+// mountRoot mounts the layers, below a new writable layer, at dirRoot in the working directory. The
+// process must have its own mount namespace.
+func mountRoot(layers []string, ids userns.Mapping) error {
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("cannot isolate the container's mounts: %w", err)
+	}
+	errs := []error{os.Mkdir(dirRoot, 0o755), os.Mkdir(dirUpper, 0o755), os.Mkdir(dirWork, 0o700)}
+	// Mount options are limited to one page, so they refer to the layers through short links.
+	links := make([]string, len(layers))
+	for i, layer := range layers {
+		links[i] = strconv.Itoa(i)
+		errs = append(errs, os.Symlink(layer, links[i]))
+	}
+	if err := cmp.Or(errs...); err != nil {
+		return err
+	}
+	// Without volatile, each exit would flush the whole file system for files that are then deleted.
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,volatile", strings.Join(links, ":"), dirUpper, dirWork)
+	if ids.UserXattr() {
+		options += ",userxattr"
+	}
+	if err := unix.Mount("overlay", dirRoot, "overlay", unix.MS_NODEV, options); err != nil {
+		return fmt.Errorf("cannot mount the image (overlayfs needs Linux 5.11 and a data directory "+
+			"on a local file system such as ext4 or XFS): %w", err)
+	}
+	return nil
+}
+
+// statFile resolves a path within the mounted image. The info is nil unless it names a regular file.
+func statFile(name string) (hostPath string, info os.FileInfo) {
+	hostPath, err := securejoin.SecureJoin(dirRoot, name)
+	if err != nil {
+		return "", nil
+	}
+	if info, err = os.Stat(hostPath); err != nil || !info.Mode().IsRegular() {
+		return "", nil
+	}
+	return hostPath, info
+}
+
+// lookupUser resolves USER[:GROUP] in the mounted image. An empty name means root.
+func lookupUser(name string) (specs.User, error) {
+	read := func(file string) io.Reader {
+		var data []byte // images need not have the file
+		if hostPath, info := statFile(file); info != nil && info.Size() <= maxAccountFileBytes {
+			data, _ = os.ReadFile(hostPath)
+		}
+		return bytes.NewReader(data)
+	}
+	found, err := user.GetExecUser(name, nil, read("/etc/passwd"), read("/etc/group"))
+	if err != nil {
+		return specs.User{}, errcode.New(errcode.Invalid, "", "cannot run the image as %q: %w", name, err)
+	}
+	u := specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
+	for _, gid := range append(found.Sgids, found.Gid) {
+		u.AdditionalGids = append(u.AdditionalGids, uint32(gid))
+	}
+	return u, nil
+}
+
+// findProgram returns an error unless the mounted image contains the process's program.
+func findProgram(p *specs.Process) error {
+	program, dirs := p.Args[0], []string{""}
+	for _, entry := range p.Env {
+		if list, ok := strings.CutPrefix(entry, "PATH="); ok && !strings.Contains(program, "/") {
+			dirs = filepath.SplitList(list)
+		}
+	}
+	for _, dir := range dirs {
+		file := path.Join(dir, program)
+		if !path.IsAbs(file) {
+			file = path.Join(p.Cwd, file)
+		}
+		if _, info := statFile(file); info != nil && info.Mode()&0o111 != 0 {
+			return nil
+		}
+	}
+	return errcode.New(errcode.Invalid, "", "command %q was not found in the image, or is not executable", program)
+}

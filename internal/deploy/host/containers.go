@@ -1,0 +1,44 @@
+package host
+
+import (
+	"context"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+)
+
+// containerIdentityDir is where a container finds its service's certificate.
+const containerIdentityDir = "/run/fairlead/identity"
+
+func (h *Host) newContainerDriver() (*container.Driver, error) {
+	ids := userns.Detect()
+	images := imagecache.Open(h.ctx, imagecache.Config{
+		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids, Log: h.log,
+		InUse: func() map[string]bool {
+			_, digests := h.supervisor.resourcesInUse()
+			return digests
+		},
+	})
+	d := &container.Driver{Images: images, IDs: ids, PullSecret: h.control.pullCredentials}
+	if h.cfg.Metrics == nil {
+		return d, nil
+	}
+	return d, images.Register(prometheus.WrapRegistererWith(prometheus.Labels{"host": h.cfg.Name}, h.cfg.Metrics))
+}
+
+// identityDir returns the path at which the instance sees its service's certificate.
+func (r *instanceRecord) identityDir() string {
+	if r.Assignment.Template.IsContainer() {
+		return containerIdentityDir
+	}
+	return r.certRecipient().CertDir()
+}
+
+// certRenewed lets an instance read its new certificate, if it is a container.
+func (l *launcher) certRenewed(ctx context.Context, inst certs.Instance) error {
+	return l.containers.RefreshMount(ctx, l.dir.Path(dirShims, inst.ID), inst.CertDir())
+}

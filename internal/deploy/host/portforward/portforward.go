@@ -1,0 +1,133 @@
+// Package portforward relays TCP connections from an address on the host into a container's network
+// namespace. The relay is a child process: it listens on the host and then enters the namespace with
+// that socket open, so both of its connections use the kernel's TCP stack.
+//
+// Like package shim, it runs during package initialization and has few imports, to save memory.
+package portforward
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// The first argument of each stage. nsenter cannot set the program name.
+const (
+	stageListen = "fairlead-port-listen"
+	stageRelay  = "fairlead-port-relay"
+)
+
+const (
+	readyFD          = 3
+	acceptRetryDelay = 50 * time.Millisecond
+)
+
+// Args returns the arguments, including the name, with which this program relays connections from the
+// address listen to the address target. enter is the nsenter command for the target's namespace. The
+// process writes to file descriptor 3 when it is ready.
+func Args(listen, target string, enter []string) []string {
+	return append([]string{"fairlead-port-forwarder", stageListen, listen, target}, enter...)
+}
+
+func init() {
+	var err error
+	switch args := os.Args; {
+	case len(args) > 4 && args[1] == stageListen:
+		err = listenAndEnter(args[2], args[3], args[4:])
+	case len(args) == 3 && args[1] == stageRelay:
+		err = serve(args[2])
+	default:
+		return
+	}
+	fmt.Fprintln(os.Stderr, "cannot forward the container's port:", err)
+	os.Exit(1)
+}
+
+// listenAndEnter replaces this process with the relay stage, whose standard input is the listener.
+func listenAndEnter(address, target string, enter []string) error {
+	ln, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	socket, err := ln.(*net.TCPListener).File()
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	if err := syscall.Dup3(int(socket.Fd()), syscall.Stdin, 0); err != nil {
+		return err
+	}
+	self, err := syscall.Open("/proc/self/exe", syscall.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	args := slices.Concat(enter, []string{fmt.Sprint("/proc/self/fd/", self), stageRelay, target})
+	return syscall.Exec(args[0], args, os.Environ())
+}
+
+func serve(target string) error {
+	ln, err := net.FileListener(os.Stdin)
+	if err != nil {
+		return err
+	}
+	if _, err := syscall.Write(readyFD, []byte{1}); err != nil {
+		return err
+	}
+	for {
+		conn, err := ln.Accept()
+		if err != nil { // out of file descriptors or memory
+			time.Sleep(acceptRetryDelay)
+			continue
+		}
+		go relay(conn.(*net.TCPConn), target)
+	}
+}
+
+// relay copies data in both directions, preserving half-closes and resets.
+func relay(client *net.TCPConn, target string) {
+	defer client.Close()
+	conn, err := net.Dial("tcp", target)
+	if err != nil {
+		reset(client)
+		return
+	}
+	server := conn.(*net.TCPConn)
+	defer server.Close()
+	uploaded := make(chan struct{})
+	go func() {
+		defer close(uploaded)
+		pipe(server, client)
+	}()
+	pipe(client, server)
+	<-uploaded
+}
+
+// pipe copies src to dst. If src fails, dst is reset, so that truncated data does not look complete.
+// If dst fails, the opposite direction still delivers what dst has sent, such as an early error response.
+func pipe(dst, src *net.TCPConn) {
+	buf := make([]byte, 32<<10)
+	for {
+		n, err := src.Read(buf)
+		if errors.Is(err, io.EOF) {
+			_ = dst.CloseWrite() // fails only if dst is gone
+			return
+		}
+		if err != nil {
+			reset(dst)
+			return
+		}
+		if _, err := dst.Write(buf[:n]); err != nil {
+			return
+		}
+	}
+}
+
+func reset(conn *net.TCPConn) {
+	_ = conn.SetLinger(0) // fails only if conn is closed
+	conn.Close()
+}
