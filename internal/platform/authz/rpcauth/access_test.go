@@ -26,7 +26,8 @@ func procedures() map[string][]string {
 	out := map[string][]string{}
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
-		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_credit_proto,
+		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_credit_proto,
+		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
 	} {
 		for i := range f.Services().Len() {
