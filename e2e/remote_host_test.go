@@ -2,7 +2,18 @@
 
 package e2e
 
-import "testing"
+import (
+	"bytes"
+	"cmp"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
 
 // newRemoteHostCluster starts a control plane, a gateway, and a host with its own data directory.
 func newRemoteHostCluster(t *testing.T) *cluster {

@@ -33,6 +33,7 @@ var rpcAccess = []struct {
 		RestartService DeleteService SetTraffic RollbackService AbortService PauseService
 		ResumeService DeleteRevision ExplainService ListInstances ExplainInstance ListTransitions
 		GetContract SetContract ListEvents StreamLogs UploadArtifact HasArtifact
+		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
@@ -42,7 +43,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},
 	{methods: "WatchRevocations", control: "gateway relay"},
-	{methods: "IssueService FetchArtifact SendLog Attach", control: "host"},
+	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
 	{methods: "Exchange", gateway: "host"},
 	{methods: "WatchRoutes", control: "gateway"},
 	{methods: "Probe", control: "prober"},
@@ -168,6 +169,7 @@ func TestAuthorization_Objects(t *testing.T) {
 		{"host/h2", "control", "IssueService", `{"service": "web"}`, denied},
 		{"service/web@h2", "control", "Renew", `{}`, denied},
 		{"host/h1", "control", "FetchArtifact", `{"digest": "sha256:` + strings.Repeat("a", 64) + `"}`, denied},
+		{"host/h1", "control", "FetchSecret", `{"name": "db", "version": 1}`, denied},
 		{"host/h2", "control", "SendLog", `{"id": "unrequested"}`, codes.NotFound},
 		{"caller/batch", "control", "Resolve", `{"service": "pay"}`, codes.OK},
 		{"service/batch@h1", "control", "Resolve", `{"service": "pay"}`, denied},

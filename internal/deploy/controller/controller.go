@@ -56,7 +56,7 @@ const (
 	ackPersistInterval    = 10 * time.Second // between saves of gateways' route table versions
 	commandTimeout        = 15 * time.Second // for a host to accept an assign or stop command
 	prepareTimeout        = 2 * time.Minute  // for a host to fetch and check a program
-	pullTimeout           = 30 * time.Minute // replaces prepareTimeout for a container image
+	pullTimeout           = 30 * time.Minute // replaces prepareTimeout for an image or a source directory
 	publishTimeout        = 30 * time.Second // for new routes to be applied
 	absenceTimeout        = time.Hour        // until an unreachable gateway is removed
 	hostLeaseTTL          = 30 * time.Second // until an unreachable host counts as lost

@@ -87,7 +87,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 		}
 	}
 	timeout := prepareTimeout
-	if rev.Template.IsContainer() {
+	if rev.Template.IsContainer() || rev.Template.Source != "" {
 		timeout = pullTimeout
 	}
 	return forEachParallel(hosts, func(host string) error {

@@ -19,7 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// artifactCache stores downloaded executables by digest. Files are written atomically.
+// artifactCache stores downloaded executables and source archives by digest. Files are written
+// atomically.
 type artifactCache struct {
 	dir       string
 	fetch     func(ctx context.Context, digest string, to io.Writer) error
@@ -62,6 +63,15 @@ func (a *artifactCache) download(ctx context.Context, digest, path string) error
 		}
 		return f.Chmod(0o755)
 	})
+}
+
+// digestsOf returns the digests of the executables, source archives and images that templates use.
+func digestsOf(templates []service.Template) map[string]bool {
+	digests := map[string]bool{}
+	for _, t := range templates {
+		digests[t.Artifact], digests[t.Source], digests[t.Container.Digest] = true, true, true
+	}
+	return digests
 }
 
 // deleteUnused deletes the artifacts last used before cutoff, unless inUse contains their digest.

@@ -19,8 +19,8 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 	images := imagecache.Open(h.ctx, imagecache.Config{
 		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids, Log: h.log,
 		InUse: func() map[string]bool {
-			_, digests := h.supervisor.resourcesInUse()
-			return digests
+			_, templates := h.supervisor.resourcesInUse()
+			return digestsOf(templates)
 		},
 	})
 	d := &container.Driver{Images: images, IDs: ids, PullSecret: h.control.pullCredentials}

@@ -185,18 +185,28 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 	}
 }
 
-// fetchArtifact downloads the executable with the given digest from the leader into w.
+// downloadStallTimeout ends a download that makes no progress. A slow one may take any time.
+const downloadStallTimeout = time.Minute
+
+// fetchArtifact downloads the artifact with the given digest from the leader into w.
 func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.Writer) error {
 	conn := c.leaderConn.Load()
 	if conn == nil {
 		return errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stalled := time.AfterFunc(downloadStallTimeout, cancel)
+	defer stalled.Stop()
 	stream, err := pb.NewHostControlServiceClient(conn).FetchArtifact(ctx, &pb.FetchArtifactRequest{Digest: digest})
 	if err != nil {
 		return err
 	}
 	for {
 		m, err := stream.Recv()
+		if !stalled.Reset(downloadStallTimeout) {
+			return errcode.New(errcode.Unavailable, "", "no data was received for %s", downloadStallTimeout)
+		}
 		if errors.Is(err, io.EOF) {
 			return nil
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -109,6 +110,7 @@ func (h *Host) assemble(cfg Config) error {
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
+	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
 	if l.containers, err = h.newContainerDriver(); err != nil {
@@ -178,7 +180,12 @@ func (h *Host) startMaintenance() {
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(time.Minute, h.launcher.containers.Images.Trim)
 	every(min(time.Minute, timing.ArtifactRetention), func() {
-		_, digests := h.supervisor.resourcesInUse()
+		_, templates := h.supervisor.resourcesInUse()
+		// The delay covers the time between a revision's preparation and its assignment.
+		if err := h.launcher.secrets.DeleteUnused(templates, time.Now().Add(-time.Minute)); err != nil {
+			h.log.Error("cannot delete unused secrets", "error", err)
+		}
+		digests := digestsOf(templates)
 		if err := h.launcher.artifacts.deleteUnused(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {
 			h.log.Error("cannot delete unused artifacts", "error", err)
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -20,13 +21,14 @@ import (
 //	any of those → draining → exited
 //	any of those → exited (unexpected exit)
 type instance struct {
-	rec     instanceRecord
-	addr    netip.AddrPort
-	output  *logs.File
-	adopted bool            // started by an earlier host process
-	proc    driver.Instance // nil if it never started
-	recheck chan struct{}   // requests an immediate readiness check
-	done    chan struct{}   // closed when the process and its descendants have exited
+	rec      instanceRecord
+	addr     netip.AddrPort
+	output   *logs.File
+	redactor secrets.Redactor // applied to all output that is reported
+	adopted  bool             // started by an earlier host process
+	proc     driver.Instance  // nil if it never started
+	recheck  chan struct{}    // requests an immediate readiness check
+	done     chan struct{}    // closed when the process and its descendants have exited
 
 	renewedToken atomic.Pointer[string] // if set, supersedes rec.Assignment.Token
 

@@ -3,10 +3,17 @@ package host
 import (
 	"bufio"
 	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // download fetches everything that instances of t need.
@@ -77,11 +84,11 @@ func (l *launcher) extractSource(ctx context.Context, digest string, root *os.Ro
 	return sourcedir.Extract(ctx, bufio.NewReaderSize(archive, 128<<10), root, uid, gid)
 }
 
-// secretFileError attributes a failure to the template unless the host is short of resources. In a new
-// directory, the only other cause is a conflict with a source file.
+// secretFileError attributes a failure to the template unless the disk is full. In a new
+// directory, the usual cause is a conflict with a source file.
 func secretFileError(name string, err error) error {
 	code := errcode.Invalid
-	if statedir.IsDiskFull(err) || process.IsResourceShortage(err) {
+	if statedir.IsDiskFull(err) {
 		code = errcode.Exhausted
 	}
 	return errcode.New(code, "", "cannot create secret file %s: %w", name, err)

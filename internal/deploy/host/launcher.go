@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
@@ -47,6 +48,7 @@ type launcher struct {
 	sandbox     *sandbox
 	containers  *container.Driver
 	artifacts   *artifactCache
+	secrets     *secrets.Cache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
 	relays      *relayList
@@ -65,7 +67,7 @@ func (l *launcher) prepare(ctx context.Context, t service.Template) error {
 	if err := l.checkTemplate(t); err != nil {
 		return err
 	}
-	err := l.driverFor(t).Prepare(ctx, t)
+	err := l.download(ctx, t)
 	if statedir.IsDiskFull(err) {
 		return errcode.New(errcode.Exhausted, "free up disk space for "+l.dir.Root, "cannot install the revision: the disk is full: %w", err)
 	}
@@ -99,7 +101,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
 		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log")},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
-		state: fleet.InstanceStarting,
+		state: fleet.InstanceStarting, redactor: l.secrets.Redactor(r.Assignment.Template),
 	}
 }
 
@@ -118,8 +120,13 @@ func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 // start creates a recorded instance's files and starts it. The caller must call cleanup eventually,
 // even on error.
 func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
+	secretValues, err := l.secrets.Load(ctx, inst.rec.Assignment.Template)
+	if err != nil {
+		return err
+	}
+	inst.redactor = l.secrets.Redactor(inst.rec.Assignment.Template) // Load may have fetched more values
 	spec := driver.Spec{
-		Ref: l.ref(inst.rec), Env: l.environment(inst.rec), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
+		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
 		LogPath: inst.output.Path, MaxLogSize: l.cfg.MaxLogSize,
 	}
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
@@ -127,6 +134,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	}
 	if err := cmp.Or(os.Mkdir(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
 		return fmt.Errorf("cannot create the instance's directory: %w", err)
+	}
+	if err := l.installFiles(ctx, &spec, secretValues.Files); err != nil {
+		return err
 	}
 	if l.certs.Enabled() {
 		recipient := inst.rec.certRecipient()
@@ -153,10 +163,11 @@ func (l *launcher) cleanup(r instanceRecord) error {
 }
 
 // environment returns the template's variables and those that the host sets, which take precedence.
-func (l *launcher) environment(r instanceRecord) map[string]string {
+func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) map[string]string {
 	env := map[string]string{}
 	a := r.Assignment
 	maps.Copy(env, a.Template.Env)
+	maps.Copy(env, secretEnv)
 	maps.Copy(env, map[string]string{
 		envPort:            strconv.Itoa(r.Port),
 		envService:         a.Service,

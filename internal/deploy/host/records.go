@@ -25,6 +25,7 @@ const (
 	dirShims      = "shims"
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
+	dirSecrets    = "secrets"
 	dirUsers      = "users"
 	dirImages     = "containers"
 	dirIdentities = "identities"
@@ -34,7 +35,7 @@ const (
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
-	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts)
+	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts, dirSecrets)
 }
 
 // slotRecord is the state of a slot that is saved to disk.

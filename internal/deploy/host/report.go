@@ -95,20 +95,20 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	r.AssignmentToken = inst.assignmentToken()
 	r.SelfReport = wire.SelfReportProto(inst.selfReport)
 	if inst.previousExit != "" {
-		r.PreviousExit = service.ExitText(inst.previousExit, inst.previousLines)
+		r.PreviousExit = service.ExitText(inst.redactor.Redact(inst.previousExit), inst.redactor.RedactLines(inst.previousLines))
 	}
 	if inst.running() {
 		r.Detail = service.DetailWithPreviousExit(inst.detail, inst.previousExit)
 	}
 	// The detail can quote a status line or process name. Invalid UTF-8 would fail the whole report.
-	r.Detail = strings.ToValidUTF8(r.Detail, "?")
+	r.Detail = strings.ToValidUTF8(inst.redactor.Redact(r.Detail), "?")
 	if inst.rec.Port != 0 {
 		r.Address = inst.addr.String()
 	}
 	if inst.state == fleet.InstanceLive {
 		r.LiveFor = durationpb.New(inst.liveFor())
 	} else {
-		r.LastLines = inst.lastLines
+		r.LastLines = inst.redactor.RedactLines(inst.lastLines)
 	}
 	return r
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // supervisor keeps one instance running in each slot that the leader assigns to this host. It calls
@@ -77,24 +78,22 @@ func (sv *supervisor) instanceLogs() map[string]logs.InstanceLog {
 	return sources
 }
 
-// resourcesInUse returns the running instances by service name, and the digests of the artifacts that
-// this host needs.
-func (sv *supervisor) resourcesInUse() (services map[string][]certs.Instance, artifacts map[string]bool) {
+// resourcesInUse returns the running instances by service name, and the templates of all slots and
+// instances.
+func (sv *supervisor) resourcesInUse() (services map[string][]certs.Instance, templates []service.Template) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	services, artifacts = map[string][]certs.Instance{}, map[string]bool{}
+	services = map[string][]certs.Instance{}
 	for _, s := range sv.slots {
 		services[s.rec.Assignment.Service] = nil
-		artifacts[s.rec.Assignment.Template.Container.Digest] = true
-		artifacts[s.rec.Assignment.Template.Artifact] = true
+		templates = append(templates, s.rec.Assignment.Template)
 	}
 	for _, inst := range sv.instances {
 		a := &inst.rec.Assignment
-		artifacts[a.Template.Container.Digest] = true
-		artifacts[a.Template.Artifact] = true
+		templates = append(templates, a.Template)
 		if inst.running() {
 			services[a.Service] = append(services[a.Service], inst.rec.certRecipient())
 		}
 	}
-	return services, artifacts
+	return services, templates
 }

@@ -118,6 +118,9 @@ func (s *Store) Claim(ctx context.Context, tx *records.Tx, t service.Template) e
 
 // Authorize returns an error unless host is assigned a revision that refers to exactly these values.
 func (s *Store) Authorize(ctx context.Context, host string, sel service.SecretSelector) error {
+	if err := service.CheckSecretName(sel.Name); err != nil {
+		return errcode.Wrap(errcode.Invalid, "", err)
+	}
 	revisions, err := records.List[service.Revision](ctx, s.Records, service.KindRevision, "")
 	if err != nil {
 		return err

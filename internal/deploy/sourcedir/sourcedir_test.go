@@ -66,7 +66,7 @@ func TestPack_RoundTripKeepsDigest(t *testing.T) {
 	must(t, err)
 	for _, dir := range []string{dir, copied} {
 		// A different digest would give every unchanged service a new revision.
-		const want = "GOLDEN"
+		const want = "f404427da5280c7531f5c23ade18f16244ddd2a377807aa5e44936a65da2cb87"
 		if got := fmt.Sprintf("%x", sha256.Sum256(pack(t, dir).Bytes())); got != want {
 			t.Errorf("digest of %s = %s, want %s", dir, got, want)
 		}

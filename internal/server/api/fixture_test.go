@@ -21,6 +21,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -84,7 +85,8 @@ func newFixture(t *testing.T, st store.Store) *fixture {
 	}
 	w := &fixture{t: t, st: st, bucket: &fakeBucket{blobs: map[string]blob{}}}
 	w.config = Config{
-		Store: st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
+		Secrets: &secret.Store{Records: st},
+		Store:   st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
 		MaxArtifactSize: 1 << 20,
 		Discovery:       &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
 	}

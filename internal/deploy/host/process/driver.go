@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
@@ -35,7 +34,7 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
 		return errEmptyCommand
 	case t.Artifact != "":
 		_, err = d.Artifact(ctx, t.Artifact)
-	case t.Source == "": // otherwise, the command may be one of the source files
+	case t.SourceCommand() == "": // the control plane checks a command in the source directory
 		_, err = FindCommand(t.Command[0], t.Dir, cmp.Or(t.Env["PATH"], d.Path))
 	}
 	if t.Dir != "" && t.Source == "" {
@@ -96,8 +95,6 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 
 // installArtifact returns a path at which the instance's user can run its executable.
 func (d *Driver) installArtifact(ctx context.Context, spec driver.Spec) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
 	cached, err := d.Artifact(ctx, spec.Template.Artifact)
 	if err != nil || spec.User == nil {
 		return cached, err
