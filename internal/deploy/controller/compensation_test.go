@@ -168,6 +168,7 @@ func TestDeploy_ConcurrentDeploysResumeAfterCrash(t *testing.T) {
 		})
 		p := &faultStore{}
 		r.startKillable(p)
+		r.within(5*time.Second, "g1 has the initial table", func() bool { return r.gateways.Gateway("g1").Table() != nil })
 		r.gateways.Gateway("g1").SetLag(5 * time.Second)
 		r.deploy("s0", "r0")
 		r.within(20*time.Second, "s0 reaches the routes step", func() bool { return r.deploySaga("s0").CurrentStep() == "routes" })
