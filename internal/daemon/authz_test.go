@@ -46,6 +46,7 @@ var rpcAccess = []struct {
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
 	{methods: "Exchange", gateway: "host"},
 	{methods: "WatchRoutes", control: "gateway"},
+	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
 	{methods: "ReportMerged", control: "relay"},
