@@ -13,7 +13,7 @@ func TestHealth_ExplainsEachFailureMode(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up()
-	w.must("deploy", "hello", "--instances", "10", "--ready-path", "/", "--", testapp)
+	w.must("deploy", "hello", "--instances", "10", "--readiness-probe", "/,timeoutSeconds=1", "--", testapp)
 	health := func(id string) instanceHealth { return w.instances("hello")[id] }
 	eventually(t, "all ten are eligible", func() bool {
 		n := 0

@@ -349,10 +349,10 @@ func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
 func TestReadiness_FailingPathDoesNotRestart(t *testing.T) {
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = time.Millisecond })
 	tmpl := hosttest.TemplateOf(hosttest.FlapsReadiness)
-	tmpl.Probes.Readiness = fleet.HTTPProbe("/ready")
+	tmpl.Probes.Readiness = fleet.Probe{Type: fleet.ProbeHTTP, Path: "/ready", Period: 200 * time.Millisecond, FailureThreshold: 1}
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)
-	r.awaitDetail(t, "ready path /ready returned 503")
+	r.awaitDetail(t, "GET /ready returned 503")
 	if inst := r.awaitLive(t); inst.GetId() != first.GetId() || inst.GetRestarts() != 0 {
 		t.Errorf("%v was replaced by %v", first, inst)
 	}

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/net/http/httpguts"
+	"unicode"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -24,6 +24,8 @@ const (
 	maxProbeBytes     = 8 << 10
 	maxProbeHostNames = 8 // of the requested names, and of the routed ones
 )
+
+var headerName = regexp.MustCompile(`^[\w.-]+$`)
 
 // timeToReady returns how long the probes allow an instance to take until it is first ready.
 func (p Probes) timeToReady() time.Duration {
@@ -77,7 +79,7 @@ func validateProbeAction(p fleet.Probe) error {
 		return fmt.Errorf("path %q must start with / and be a valid URL path, such as /healthz", p.Path)
 	}
 	for name, value := range p.Headers {
-		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
+		if !headerName.MatchString(name) || strings.ContainsFunc(value, unicode.IsControl) {
 			return fmt.Errorf("header %q has an invalid name or value", name)
 		}
 	}
