@@ -219,7 +219,7 @@ func (f limitFlags) apply(t *service.Template) error {
 type requestFlags struct {
 	Protocol       *view.Protocol `name:"protocol" placeholder:"PROTOCOL" help:"Protocol that the instances serve: http, http2 (without TLS), grpc or tcp. Default: http."`
 	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
-	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response. Default: 60s."`
+	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response, and maximum pause in its body. Default: 60s."`
 	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
 }
 

@@ -45,6 +45,7 @@ type gatewayRole struct {
 
 	revocations    revocationWatcher
 	revocationTask *task
+	accessLog      accessLog
 
 	acmeConn    acme.LeaderConn
 	httpsReport func() *routing.HTTPSReport // nil without HTTPS
@@ -61,10 +62,17 @@ type gatewayConfig struct {
 	listeners options.Listeners
 }
 
-func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
+func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	g := &gatewayRole{p: p}
+	if g.accessLog, err = openAccessLog(cfg.proxy.AccessLog, p.Stdout); err != nil {
+		return nil, errcode.Wrap(errcode.Invalid, "", err)
+	}
+	defer func() {
+		if err != nil {
+			g.accessLog.close()
+		}
+	}()
 	dir := p.roleDir(cfg.Role, cfg.Name)
-	var err error
 	if g.keys, err = openKeys(p, dir, identity.Gateway, cfg.CreateToken != nil); err != nil {
 		return nil, err
 	}
@@ -90,6 +98,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 			grpc.ChainStreamInterceptor(guard.Stream, validate.Stream),
 		},
 		BodyTimeout: cfg.proxy.BodyTimeout, TrustedProxies: cfg.proxy.TrustedProxies,
+		MaxUpgrades: cfg.proxy.MaxUpgrades, AccessLog: g.accessLog.logger,
 		VerifyAssignment: g.keys.VerifyAssignment,
 		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: cfg.zone, Drain: cfg.drainTimeout, OnDrained: cfg.onDrained, WrapListener: p.ops.InstrumentListener,
 	})
@@ -106,7 +115,8 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		HTTPS: g.httpsReport,
 		Name:  cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
-		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts, QueuedRequests: g.gateway.Waiting, Validate: gateway.ValidateRoute, Log: p.log,
+		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,
+		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Validate: gateway.ValidateRoute, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())
@@ -204,6 +214,7 @@ func (g *gatewayRole) serve(ctx context.Context) {
 // stop drains the gateway and, if deregister is set, notifies the control plane that it no longer
 // serves traffic.
 func (g *gatewayRole) stop(deregister bool) error {
+	defer g.accessLog.close()
 	if g.serveTask == nil {
 		return g.gateway.Close()
 	}

@@ -25,3 +25,6 @@ func (s *firstThenSeeded) Uint64() uint64 {
 	}
 	return s.seeded.Uint64()
 }
+
+// PruneMetrics runs the periodic removal of obsolete series.
+func (g *Gateway) PruneMetrics() { g.pruneMetrics() }

@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"bufio"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -92,5 +93,24 @@ func TestUpgrade_NegotiatesProtocolWithoutH2C(t *testing.T) {
 		}
 		conn.Close()
 		r.awaitPermits(0)
+	}
+}
+
+func TestRequest_AmbiguousFramingEndsConnection(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 1, respondWith("ok"))
+	c := r.dial("POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 70\r\n" +
+		"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + lastRequest)
+	wantSingleResponse(t, c, "200", "ok")
+}
+
+func TestRequest_TargetIsUnchanged(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { io.WriteString(w, q.RequestURI) }))
+	for _, target := range []string{"/a%2fb/../c", "//a/%41", "/a|b{c}?d=%zz;e", "/a?", "/%C3%A9", "/é"} {
+		c := r.dial("GET " + target + " HTTP/1.1\r\nHost: hello.localhost\r\n\r\n")
+		if _, got := readResponse(t, c); got != target {
+			t.Errorf("%q was forwarded as %q", target, got)
+		}
 	}
 }

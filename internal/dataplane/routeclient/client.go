@@ -51,6 +51,8 @@ type Config struct {
 	ConnectedHosts func() []string
 	// QueuedRequests, if set, returns the number of queued requests per service, for heartbeats.
 	QueuedRequests func() map[string]int
+	// Saturation, if set, returns the services that are at a limit, for heartbeats.
+	Saturation func() map[string]routing.Saturation
 	// HTTPS, if set, returns the state of the certificates, which is sent when the pointer changes.
 	HTTPS func() *routing.HTTPSReport
 	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.

@@ -244,6 +244,13 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 	if c.cfg.ConnectedHosts != nil {
 		b.Hosts = c.cfg.ConnectedHosts()
 	}
+	if c.cfg.Saturation != nil {
+		saturated := c.cfg.Saturation()
+		for _, service := range slices.Sorted(maps.Keys(saturated)) {
+			s := saturated[service]
+			b.Saturated = append(b.Saturated, &pb.Saturation{Service: service, Requests: s.Requests, Upgrades: s.Upgrades})
+		}
+	}
 	if c.cfg.QueuedRequests != nil {
 		waiting := c.cfg.QueuedRequests()
 		for _, service := range slices.Sorted(maps.Keys(waiting)) {

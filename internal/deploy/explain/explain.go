@@ -51,7 +51,7 @@ func Explain(input Input) Report {
 		{"processes", e.describeProcesses()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.OtherAlerts)},
+		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.OtherAlerts)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
@@ -127,6 +127,8 @@ func (e *explainer) summary() alert.Alert {
 		return e.describeRequestQueues()[0].Append(" {cause}", e.queueCauses()[0].Message)
 	case busy:
 		a = describeSagaState(r)
+	case len(e.saturation()) > 0:
+		return e.saturation()[0]
 	case blocked:
 		a = describeSagaState(failed)
 	case behind >= 0:

@@ -148,8 +148,16 @@ type GatewayState struct {
 	ConnectedHosts []string
 	// Waiting counts queued requests by service, as last reported.
 	Waiting map[string]int
+	// Saturated contains the services that are at a limit, as last reported.
+	Saturated map[string]Saturation
 	// HTTPS is nil unless the gateway has reported an HTTPS listener.
 	HTTPS *HTTPSReport
+}
+
+// Saturation reports which limits all of a service's instances have reached at one gateway.
+type Saturation struct {
+	Requests bool // concurrent requests
+	Upgrades bool // upgraded connections, such as WebSockets
 }
 
 // SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.

@@ -116,6 +116,22 @@ func TestStatus_ReportsQueuedRequests(t *testing.T) {
 	})
 }
 
+func TestStatus_ReportsSaturation(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		for reason, s := range map[string]routing.Saturation{
+			"ConcurrencySaturated": {Requests: true}, "UpgradesSaturated": {Upgrades: true},
+		} {
+			g := w.gatewayAt("gw-a", 1)
+			g.Saturated = map[string]routing.Saturation{"hello": s, "other": {Requests: true, Upgrades: true}}
+			w.gateways = []routing.GatewayState{g}
+			if got := w.status().Alerts; len(got) == 0 || got[len(got)-1].GetReason() != reason {
+				t.Errorf("alerts = %v, want %s", got, reason)
+			}
+		}
+	})
+}
+
 func TestStatus_ReportsMissingCredits(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -65,6 +66,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	https := a.access.https(name)
 	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
 	out.Revisions = revisionsProto(revisions, catalog)
+	out.Alerts = append(out.Alerts, conditionsProto(explain.SaturationAlerts(name, cluster.Gateways))...)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)

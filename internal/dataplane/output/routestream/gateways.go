@@ -111,7 +111,13 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	if report := b.GetHttps(); report != nil {
 		m.state.HTTPS = wire.HTTPSReport(report)
 	}
-	m.state.Waiting = nil
+	m.state.Waiting, m.state.Saturated = nil, nil
+	for _, x := range b.GetSaturated() {
+		if m.state.Saturated == nil {
+			m.state.Saturated = map[string]routing.Saturation{}
+		}
+		m.state.Saturated[x.GetService()] = routing.Saturation{Requests: x.GetRequests(), Upgrades: x.GetUpgrades()}
+	}
 	for _, w := range b.GetWaiting() {
 		if m.state.Waiting == nil {
 			m.state.Waiting = map[string]int{}
