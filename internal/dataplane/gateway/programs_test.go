@@ -34,8 +34,6 @@ func startServer(t *testing.T, file, content string, args ...string) string {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// Start made the socket blocking, which stalls an event loop.
-	syscall.SetNonblock(int(socket.Fd()), true)
 	t.Cleanup(func() {
 		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		cmd.Wait()
