@@ -2,44 +2,23 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type fileFlag struct {
 	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML file with one or more manifests, or - for standard input."`
-}
-
-// loadManifests parses all manifests and hashes their executables, so that invalid input is reported before
-// any API call.
-func (f fileFlag) loadManifests(c *invocation) ([]loadedManifest, error) {
-	text, dir, err := f.readBytes(c)
-	if err != nil {
-		return nil, err
-	}
-	all, err := manifest.Parse(text)
-	if err != nil {
-		return nil, err
-	}
-	out := make([]loadedManifest, 0, len(all))
-	for _, d := range all {
-		loaded, err := loadManifest(d, dir)
-		if err != nil {
-			return nil, fmt.Errorf("service %s: %w", d.Metadata.Name, err)
-		}
-		out = append(out, loaded)
-	}
-	return out, nil
 }
 
 const maxInputBytes = 8 << 20
@@ -64,41 +43,79 @@ func (f fileFlag) readBytes(c *invocation) (text []byte, dir string, err error) 
 
 type applyCmd struct {
 	fileFlag
+	DryRun bool `name:"dry-run" help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
+	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed."`
 	waitFlags
 }
 
-// Run submits each manifest and then waits for the rollouts. A manifest is rejected if someone else
-// changes its service in the meantime.
+// Run checks all manifests, and then applies them. A manifest is rejected if someone else changes its
+// service in the meantime.
 func (cmd *applyCmd) Run(c *invocation) error {
-	all, err := cmd.loadManifests(c)
+	set, err := cmd.loadManifests(c)
 	if err != nil {
 		return err
 	}
+	defer set.close()
 	cl, err := c.dial()
-	if err != nil {
-		return err
+	if err == nil {
+		defer cl.close()
+		err = set.buildRequests(c, cl, cmd.Force)
 	}
-	defer cl.close()
+	switch {
+	case cmd.DryRun && (isUnreachable(err) || errors.Is(err, errcode.Unavailable)):
+		fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. No control plane is available to compare them with.")
+		return nil
+	case err != nil:
+		return err
+	case !cmd.DryRun:
+		return cmd.apply(c, cl, set)
+	}
+	if _, err = set.printDifferences(c, cl, false); err == nil {
+		fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. Nothing was changed.")
+	}
+	return err
+}
+
+// apply sets the secrets, submits each service and then waits for the rollouts.
+func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
+	written, err := c.applySecrets(cl, set.secrets)
+	if err != nil {
+		return c.applyExitError(written, err)
+	}
 	var submitted []applyResult
-	for _, d := range all {
-		a, err := c.submitManifest(cl, d)
+	for _, s := range set.services {
+		a, err := c.submitManifest(cl, s)
 		if err != nil {
 			c.printSubmitted(submitted)
-			return c.applyExitError(submitted, fmt.Errorf("service %s: %w", d.Metadata.Name, err))
+			return c.applyExitError(written, fmt.Errorf("service %s: %w", s.Name, err))
 		}
-		submitted = append(submitted, a)
+		submitted, written = append(submitted, a), written || !a.GetUnchanged()
 	}
 	var failed error
 	for _, a := range submitted {
 		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
 	}
-	return c.applyExitError(submitted, failed)
+	return c.applyExitError(written, failed)
+}
+
+func (inv *invocation) applySecrets(cl *client, secrets map[string]service.SecretValues) (written bool, _ error) {
+	for _, name := range slices.Sorted(maps.Keys(secrets)) {
+		resp, err := cl.secrets.SetSecret(inv.ctx, connect.NewRequest(&fairleadv1.SetSecretRequest{Name: name, Values: secrets[name]}))
+		if err != nil {
+			return written, fmt.Errorf("secret %s: %w", name, apiError(err))
+		}
+		outcome := "is already up to date"
+		if !resp.Msg.GetUnchanged() {
+			written, outcome = true, "has a new version"
+		}
+		fmt.Fprintln(inv.env.Stderr, "secret", name, outcome)
+	}
+	return written, nil
 }
 
 // applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid
-// with ExitFailed if a submitted manifest has already changed a service.
-func (inv *invocation) applyExitError(submitted []applyResult, err error) error {
-	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
+// with ExitFailed if something has already been written.
+func (inv *invocation) applyExitError(written bool, err error) error {
 	if err == nil || !written || exitCode(err) != ExitInvalid {
 		return err
 	}
@@ -112,26 +129,19 @@ type applyResult struct {
 	*fairleadv1.DeployResponse
 }
 
-// submitManifest uploads a manifest's executable, if any, and submits its deploy request.
-func (inv *invocation) submitManifest(cl *client, d loadedManifest) (applyResult, error) {
-	base, err := inv.baseSettings(cl, d.Metadata.Name, inv.env.Stderr)
-	if err != nil {
+// submitManifest uploads a service's program, if any, and submits its deploy request.
+func (inv *invocation) submitManifest(cl *client, s *manifestService) (applyResult, error) {
+	if err := s.uploadProgram(inv, cl); err != nil {
 		return applyResult{}, err
 	}
-	if d.executable != nil {
-		if err := inv.upload(cl, d.executable); err != nil {
-			return applyResult{}, err
-		}
-	}
-	d.request.ExpectedGeneration = base.GetGeneration()
-	resp, err := cl.Deploy(inv.ctx, connect.NewRequest(d.request))
+	resp, err := cl.Deploy(inv.ctx, connect.NewRequest(s.request))
 	if err != nil {
 		return applyResult{}, apiError(err)
 	}
 	if text := resp.Msg.GetMessage(); text != "" {
-		fmt.Fprintf(inv.env.Stderr, "%s: %s\n", d.Metadata.Name, sanitize(text))
+		fmt.Fprintf(inv.env.Stderr, "%s: %s\n", s.Name, sanitize(text))
 	}
-	return applyResult{service: d.Metadata.Name, DeployResponse: resp.Msg}, nil
+	return applyResult{service: s.Name, DeployResponse: resp.Msg}, nil
 }
 
 // printSubmitted lists the rollouts that were submitted before a later manifest failed.
@@ -144,90 +154,8 @@ func (inv *invocation) printSubmitted(submitted []applyResult) {
 }
 
 func (inv *invocation) waitForApply(cl *client, result applyResult, wait waitFlags) error {
-	if result.GetUnchanged() {
+	if result.GetUnchanged() && !result.GetInProgress() {
 		return inv.printUnchanged(cl, operation{service: result.service}, result.DeployResponse)
 	}
 	return inv.waitFor(cl, operation{service: result.service, generation: result.GetGeneration(), verb: "deploy", wait: wait})
-}
-
-// loadedManifest is a manifest and the local executable that it refers to, if any.
-type loadedManifest struct {
-	manifest.Service
-	executable *artifact
-	request    *fairleadv1.DeployRequest
-}
-
-// loadManifest hashes the manifest's executable and builds its deploy request. A relative executable
-// path is resolved against dir.
-func loadManifest(s manifest.Service, dir string) (loadedManifest, error) {
-	command := s.Command()
-	if len(command) > 0 && strings.Contains(command[0], "/") && !filepath.IsAbs(command[0]) {
-		if command[0] = filepath.Join(dir, command[0]); !strings.Contains(command[0], "/") {
-			command[0] = "./" + command[0]
-		}
-	}
-	file, err := localArtifact(command)
-	if err != nil {
-		return loadedManifest{}, err
-	}
-	digest := ""
-	if file != nil {
-		digest = file.digest
-	}
-	req, err := s.Request(digest)
-	return loadedManifest{s, file, req}, err
-}
-
-type diffCmd struct {
-	fileFlag
-	ShowEnv bool `name:"show-env" help:"Show the values of environment variables."`
-}
-
-// Run prints the changes that apply would make, and exits with ExitFailed if there are any.
-func (cmd *diffCmd) Run(c *invocation) error {
-	all, err := cmd.loadManifests(c)
-	if err != nil {
-		return err
-	}
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	out := []manifest.Difference{}
-	for _, d := range all {
-		base, err := c.baseSettings(cl, d.Metadata.Name, c.env.Stderr)
-		if err != nil {
-			return err
-		}
-		out = append(out, manifest.Diff(base, d.request, cmd.ShowEnv)...)
-	}
-	if err := c.out.printDifferences(out); err != nil {
-		return err
-	}
-	if len(out) > 0 {
-		return exitError{ExitFailed}
-	}
-	return nil
-}
-
-func (p *printer) printDifferences(diffs []manifest.Difference) error {
-	if !p.isTable() {
-		return p.printValue(diffs)
-	}
-	last := ""
-	for _, d := range diffs {
-		if d.Service != last {
-			last = d.Service
-			p.line("%s", d.Service)
-		}
-		d.Current, d.Desired = sanitize(d.Current), sanitize(d.Desired)
-		if d.Current != "" {
-			p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
-		}
-		if d.Desired != "" {
-			p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
-		}
-	}
-	return nil
 }

@@ -55,6 +55,7 @@ type commands struct {
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
 	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update services from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
+	Schema   schemaCmd   `cmd:"" group:"Deploy" help:"Print the JSON Schema of service manifests."`
 	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances."`
 	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
 	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`

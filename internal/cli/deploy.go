@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -122,6 +122,12 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	if cmd.Instances != nil && *cmd.Instances < 1 {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
+	for _, label := range cmd.Label {
+		if key, _, assigned := strings.Cut(label, "="); assigned && manifest.IsSetting(key) {
+			return errcode.New(errcode.Invalid, "use a flag such as --visibility or --instances, or a manifest",
+				"label %s would have no effect", key)
+		}
+	}
 	return nil
 }
 
@@ -139,19 +145,13 @@ func absoluteHostDir(dir string) (string, error) {
 
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
 func (inv *invocation) baseSettings(cl *client, name string, notice io.Writer) (*fairleadv1.Service, error) {
-	resp, err := cl.GetService(inv.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
-	if err = apiError(err); errors.Is(err, errcode.NotFound) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if base := resp.Msg.GetLastSuccessful(); base != nil {
+	resp, err := inv.findService(cl, name)
+	if base := resp.GetLastSuccessful(); base != nil {
 		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
 			"Starting from the settings of the last successful deploy.\n", name)
 		return base, nil
 	}
-	return resp.Msg.GetService(), nil
+	return resp.GetService(), err
 }
 
 // buildRequest applies the flags to base, which is nil for a new service. source is the digest of

@@ -33,6 +33,9 @@ func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	if !cmd.ShowEnv {
 		s = redactEnv(s)
 	}
+	if c.out.format == "yaml" {
+		return manifest.Export(c.out, s)
+	}
 	if !c.out.isTable() {
 		return c.out.printProto(s)
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -44,6 +45,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -176,7 +178,8 @@ func newFakeServer(work string) (*fakeServer, error) {
 	p.views = viewstream.New(viewstream.Config{})
 	p.views.Views.BeginTerm(p.Epoch())
 	p.config = api.Config{
-		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
+		Secrets: &secret.Store{Records: p.store, Keyring: &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}},
+		Store:   p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())

@@ -177,7 +177,11 @@ func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 func (p *printer) printRevisions(revisions []*fairleadv1.RevisionStatus) {
 	var rows [][]string
 	for _, r := range revisions {
-		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
+		name := r.GetName()
+		if r.GetAlias() != "" {
+			name += " (" + r.GetAlias() + ")"
+		}
+		rows = append(rows, []string{name, r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
 	header := "REVISION STATE CREATED DIGEST REASON"
 	if slices.ContainsFunc(revisions, func(r *fairleadv1.RevisionStatus) bool { return r.GetImage() != "" }) {

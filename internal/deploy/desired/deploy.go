@@ -1,6 +1,7 @@
 package desired
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -30,7 +31,7 @@ type Result struct {
 
 // Deploy creates or updates a service.
 func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Result, err error) {
-	if err := naming.CheckServiceName(r.Service); err != nil {
+	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
 		return Result{}, err
 	}
 	if err := w.pinImage(ctx, &d.Template); err != nil {
@@ -59,11 +60,12 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err != nil {
 		return Result{}, err
 	}
-	c.action = "deploy"
-	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
+	// Resolving comes first, because a named revision keeps the versions that it was created with.
+	if d.Template, err = w.Secrets.Resolve(ctx, d.Template); err != nil {
 		return Result{}, err
 	}
-	if c.newState.Template, err = w.Secrets.Resolve(ctx, c.newState.Template); err != nil {
+	c.action = "deploy"
+	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := w.Secrets.Claim(ctx, &c.Tx, c.newState.Template); err != nil {

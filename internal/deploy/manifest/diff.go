@@ -8,13 +8,16 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Redacted replaces the values of environment variables in output.
+// Redacted replaces the values of environment variables in output. In a manifest, it stands for
+// the deployed value.
 const Redacted = "(hidden; use --show-env)"
 
 // Difference is a field that a deploy request would change. An empty value means unset.
@@ -52,13 +55,16 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
 	if req.GetSetTraffic() {
-		traffic = req.GetTraffic()
+		traffic = slices.DeleteFunc(slices.Clone(req.GetTraffic()), func(t *fairleadv1.TrafficTarget) bool {
+			return t.GetRevision() != "" && t.GetPercent() == 0 && t.GetTag() == ""
+		})
 	}
 	if len(traffic) == 1 && proto.Equal(traffic[0], &fairleadv1.TrafficTarget{Percent: 100}) {
 		traffic = nil // the default: all traffic to the latest revision
 	}
 	return &fairleadv1.Service{
-		Template: req.GetTemplate(), HostNames: slices.Sorted(slices.Values(req.GetHostNames())),
+		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
+		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
 		Instances: cmp.Or(req.GetInstances(), base.GetInstances(), 1), Traffic: traffic,
 	}
 }
@@ -73,6 +79,7 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 		out[f[0]] = f[1]
 	}
 	delete(out, "env")
+	delete(out, "image digest") // not known until the deploy
 	for k, v := range s.GetTemplate().GetEnv() {
 		out["env "+k] = cmp.Or(v, `""`)
 	}
@@ -81,30 +88,90 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
-	t := s.GetTemplate()
-	return [][2]string{
-		{"command", service.ShellQuote(t.GetCommand())},
-		{"artifact", t.GetArtifact()},
-		{"env", envText(t.GetEnv())},
-		{"directory", t.GetDir()},
-		{"user", t.GetUser()},
+	t := servicepb.TemplateFromProto(s.GetTemplate())
+	return slices.Concat(programFields(t), secretFields(t.Secrets), [][2]string{
 		{"instances", fmt.Sprint(s.GetInstances())},
 		{"host names", strings.Join(s.GetHostNames(), " ")},
+		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
+		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},
 		{"traffic", trafficText(s.GetTraffic())},
-		{"request group", t.GetGroup()},
-		{"handover", t.GetHandover()},
-		{"idempotent", emptyIf("every method", !t.GetIdempotent())},
-		{"ready path", t.GetReadinessProbe().GetPath()},
-		{"concurrency", emptyIf(fmt.Sprint(t.GetConcurrency()), t.GetConcurrency() == 0)},
-		{"request timeout", durationText(t.GetRequestTimeout())},
-		{"drain", durationText(t.GetDrain())},
-		{"ready timeout", durationText(t.GetReadyTimeout())},
+		{"request group", t.Group},
+		{"handover", t.Handover},
+		{"idempotent", emptyIf("every method", !t.Idempotent)},
+		{"startup probe", probeText(t.Probes.Startup)},
+		{"readiness probe", probeText(t.Probes.Readiness)},
+		{"liveness probe", probeText(t.Probes.Liveness)},
+		{"concurrency", textIfSet(t.Concurrency)},
+		{"request timeout", textIfSet(t.RequestTimeout)},
+		{"drain", textIfSet(t.Drain)},
+		{"grace period", textIfSet(t.GracePeriod)},
+		{"ready timeout", textIfSet(t.ReadyTimeout)},
+		{"revision name", t.Metadata.Name},
+	},
+		mapFields("label", s.GetLabels()), mapFields("annotation", s.GetAnnotations()),
+		mapFields("revision label", t.Metadata.Labels), mapFields("revision annotation", t.Metadata.Annotations),
+	)
+}
+
+func programFields(t service.Template) [][2]string {
+	c, r := t.Container, t.Resources
+	return [][2]string{
+		{"image", c.Image},
+		{"image digest", c.Digest},
+		{"pull secret", c.PullSecret},
+		{"source", t.Source},
+		{"command", service.ShellQuote(t.Command)},
+		{"arguments", service.ShellQuote(c.Args)},
+		{"artifact", t.Artifact},
+		{"port", textIfSet(c.Port)},
+		{"directory", t.Dir},
+		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
+		{"user", t.User},
+		{"non-root", textIfSet(c.RunAsNonRoot)},
+		{"read-only root", textIfSet(c.ReadOnlyRoot)},
+		{"dropped caps", strings.Join(c.DropCapabilities, " ")},
+		{"memory", formatMemory(r.MemoryBytes)},
+		{"memory request", formatMemory(r.MemoryRequestBytes)},
+		{"cpu", formatCPU(r.MilliCPU)},
+		{"max processes", textIfSet(r.MaxProcesses)},
+		{"env", envText(t.Env)},
 	}
 }
 
-func durationText(d *durationpb.Duration) string {
-	return emptyIf(d.AsDuration().String(), d.AsDuration() == 0)
+// secretFields returns one field for each variable or path, in the syntax of `deploy --secret`.
+func secretFields(refs []service.SecretRef) [][2]string {
+	byTarget := map[string]string{}
+	for _, r := range refs {
+		target := cmp.Or(r.Path, r.Env) + emptyIf("*", !r.AllKeys)
+		text := r.Name + prefixed("/", r.Key) + prefixed(":", r.Version) + emptyIf(" (optional)", !r.Optional)
+		byTarget[target] = strings.TrimPrefix(byTarget[target]+", "+text, ", ")
+	}
+	return mapFields("secret", byTarget)
 }
+
+func mapFields(kind string, m map[string]string) (fields [][2]string) {
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		fields = append(fields, [2]string{kind + " " + key, cmp.Or(m[key], `""`)})
+	}
+	return fields
+}
+
+func probeText(p fleet.Probe) string {
+	text := string(p.Type) + prefixed(" ", p.Path+p.GRPCService+service.ShellQuote(p.Command))
+	for _, header := range mapFields("header", p.Headers) {
+		text += ", " + header[0] + ": " + header[1]
+	}
+	return text + prefixed(", delay ", p.InitialDelay) + prefixed(", period ", p.Period) + prefixed(", timeout ", p.Timeout) +
+		prefixed(", successes ", p.SuccessThreshold) + prefixed(", failures ", p.FailureThreshold)
+}
+
+// prefixed formats v after prefix, or returns "" if v is zero.
+func prefixed[T comparable](prefix string, v T) string {
+	var zero T
+	return emptyIf(prefix+fmt.Sprint(v), v == zero)
+}
+
+func textIfSet[T comparable](v T) string { return prefixed("", v) }
 
 func emptyIf(s string, cond bool) string {
 	if cond {

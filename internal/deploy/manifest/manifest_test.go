@@ -1,87 +1,200 @@
 package manifest
 
 import (
-	"errors"
+	"os"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
-const minimalManifest = "apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {name: hello}\nspec: {template: {spec: {containers: [{command: [python3]}]}}}\n"
+const minimal = `apiVersion: serving.knative.dev/v1
+kind: Service
+metadata: {name: web}
+spec: {template: {spec: {containers: [{image: web}]}}}
+`
 
-func TestParse_RejectsInvalidManifests(t *testing.T) {
-	for name, c := range map[string]struct{ text, wantErr string }{
-		"unknown field":            {minimalManifest + "status: {}\n", `unknown field "status"`},
-		"several unknown fields":   {strings.Replace(minimalManifest, "command: [python3]", "image: x, ports: [], command: [python3]", 1), `unknown field "spec.template.spec.containers[0].image", "spec.template.spec.containers[0].ports"`},
-		"wrong case":               {strings.Replace(minimalManifest, "kind:", "Kind:", 1), `unknown field "Kind"`},
-		"duplicate field":          {minimalManifest + "kind: Service\n", "already set in map"},
-		"not YAML":                 {"a: [", "invalid YAML"},
-		"not a mapping":            {"- a\n", "the manifest must be a mapping, got array"},
-		"unsupported version":      {strings.Replace(minimalManifest, "fairlead.dev/v1", "v1", 1), `unsupported apiVersion "v1"`},
-		"unsupported kind":         {strings.Replace(minimalManifest, "Service", "Pod", 1), `unsupported kind "Pod"`},
-		"number for string":        {strings.Replace(minimalManifest, "[python3]", "[7]", 1), "must be a string, got number"},
-		"string for number":        {minimalManifest + "fairlead: {instances: two}\n", "fairlead.instances must be a number, got string"},
-		"duration without unit":    {minimalManifest + "fairlead: {drain: 30}\n", "use a string with a unit"},
-		"invalid duration":         {minimalManifest + "fairlead: {drain: soon}\n", `invalid duration "soon"`},
-		"no name":                  {strings.Replace(minimalManifest, "{name: hello}", "{}", 1), "name is required"},
-		"two containers":           {strings.Replace(minimalManifest, "[{command: [python3]}]", "[{command: [a]}, {command: [b]}]", 1), "has 2 containers"},
-		"no containers":            {strings.Replace(minimalManifest, "[{command: [python3]}]", "[]", 1), "has 0 containers"},
-		"negative instances":       {minimalManifest + "fairlead: {instances: -1}\n", "invalid instance count -1"},
-		"traffic without target":   {strings.Replace(minimalManifest, "spec: {", "spec: {traffic: [{percent: 100}], ", 1), "exactly one of latestRevision: true and revisionName"},
-		"ambiguous traffic target": {strings.Replace(minimalManifest, "spec: {", "spec: {traffic: [{percent: 100, latestRevision: true, revisionName: x}], ", 1), "exactly one of latestRevision: true and revisionName"},
-		"duplicate service":        {minimalManifest + "---\n" + minimalManifest, "duplicate service hello"},
-		"error in second manifest": {minimalManifest + "---\n" + strings.Replace(minimalManifest, "hello", "Other", 1), "manifest 2: "},
-		"empty input":              {"---\n# nothing\n---\n", "no manifests"},
+func replace(from, to string) string   { return strings.Replace(minimal, from, to, 1) }
+func inContainer(fields string) string { return replace("image: web", "image: web, "+fields) }
+func inPod(fields string) string       { return replace("containers:", fields+", containers:") }
+func annotated(entry string) string {
+	return replace("name: web", "name: web, annotations: {"+entry+"}")
+}
+
+func readFile(t testing.TB, name string) []byte {
+	t.Helper()
+	text, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+func mustParse(t rapid.TB, text string) *File {
+	t.Helper()
+	f, problems := Parse([]byte(text))
+	if f == nil {
+		t.Fatalf("cannot parse: %v\n%s", problems, text)
+	}
+	return f
+}
+
+func TestParse_CloudRunService(t *testing.T) {
+	got, problems := Parse(readFile(t, "testdata/cloud-run.yaml"))
+	want := &File{Services: []Service{{
+		Name: "shop",
+		Settings: service.Settings{
+			Instances: 2, Traffic: []service.Target{{Percent: 100}},
+			Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
+		},
+		template: service.Template{
+			Metadata: service.Metadata{Name: "shop-00007-xyz", Annotations: map[string]string{autoscaling + "minScale": "2"}},
+			Container: service.Container{
+				Image: "registry.example.com/shop:7", Args: []string{"serve"}, Port: 8080, PullSecret: "registry",
+				EmptyDirs: []string{"/cache"}, ReadOnlyRoot: true, RunAsNonRoot: true, DropCapabilities: []string{"ALL"},
+			},
+			Env: map[string]string{"app.project": "123456", "URL": "123456:8080/$(PORT)/$(OTHER)"},
+			Secrets: []service.SecretRef{
+				{Name: "settings", AllKeys: true, Env: "APP_", Optional: true},
+				{Name: "db", Env: "A"},
+				{Name: "db", Key: "password", Env: "B"},
+				{Name: "tls", Version: 3, Path: "/keys/key.pem"},
+			},
+			User: "3:2", Protocol: view.HTTP2, Concurrency: 80, RequestTimeout: 5 * time.Minute, Drain: 5 * time.Second,
+			Resources: service.Resources{MemoryBytes: 1 << 30, MemoryRequestBytes: 1e8, MilliCPU: 500},
+			Probes: service.Probes{
+				Startup:  fleet.Probe{Type: fleet.ProbeTCP, Period: 4 * time.Minute},
+				Liveness: fleet.Probe{Type: fleet.ProbeHTTP, Path: "/up", Headers: map[string]string{"Host": "shop"}},
+			},
+		},
+	}}}
+	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty()); d != "" {
+		t.Error(d)
+	}
+	warnings := []Problem{{Line: 3, Reason: Unauthenticated}, {Line: 16, Reason: Differs}, {Line: 19, Reason: NoEffect}}
+	if d := cmp.Diff(warnings, problems, cmpopts.IgnoreFields(Problem{}, "Path", "Message")); d != "" {
+		t.Error(d)
+	}
+}
+
+func TestParse_ReportsProblemsByField(t *testing.T) {
+	for _, c := range []struct {
+		text       string
+		reason     Reason
+		pathSuffix string
+	}{
+		{"a: [", Invalid, ""},
+		{"- a", Invalid, ""},
+		{"&a [*a]", Invalid, ""},
+		{"---\n# nothing\n---\n", Invalid, ""},
+		{minimal + "kind: Service", Invalid, ""},
+		{minimal + "---\n" + minimal, Invalid, "metadata.name"},
+		{minimal + "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy}", Unsupported, "kind"},
+		{minimal + "---\n{apiVersion: v1, kind: Namespace}", NoEffect, "kind"},
+		{minimal + "fairlead: {instances: -1}", Invalid, "instances"},
+		{minimal + "fairlead: {drain: 30}", Invalid, "drain"},
+		{minimal + "fairlead: {source: .}", Invalid, ""},
+		{"{apiVersion: v1, kind: Secret, metadata: {name: s}, data: {k: '!'}}", Invalid, "data[k]"},
+		{replace("serving.knative.dev/", ""), Unsupported, "kind"},
+		{replace("/v1", "/v2"), Unsupported, "apiVersion"},
+		{replace("name: web", ""), Invalid, "metadata.name"},
+		{replace("{image: web}", ""), Invalid, "containers"},
+		{replace("{image: web}", "{image: a}, {image: b}"), Unsupported, "containers[1]"},
+		{replace("image: web", "image: $IMAGE"), Invalid, "image"},
+		{replace("image: web", "command: [sh], securityContext: {runAsNonRoot: true}"), Unsupported, "securityContext"},
+		{replace("template:", "traffic: [{latestRevision: true, revisionName: x}], template:"), Invalid, "traffic[0]"},
+		{replace("template:", "traffic: [{percent: 90}], template:"), Invalid, ""},
+		{replace("template: {", "template: {metadata: {name: web-00002}, "), Invalid, ""},
+		{inPod("initContainers: [{image: a}]"), Unsupported, "initContainers"},
+		{inPod("runtimeClassName: gvisor"), Unsupported, "runtimeClassName"},
+		{inPod("hostUsers: false"), Unsupported, "hostUsers"},
+		{inPod("volumes: [{name: a, nfs: {server: b}}]"), Unsupported, "nfs"},
+		{inPod("containerConcurrency: 0"), Differs, "containerConcurrency"},
+		{inContainer("readynessProbe: {}"), UnknownField, "readynessProbe"},
+		{inContainer("ports: [{}, {}]"), Unsupported, "ports[1]"},
+		{inContainer("ports: [{containerPort: 80}], env: [{name: PORT, value: 81}]"), Invalid, "env[0]"},
+		{inContainer("envFrom: [{secretRef: {name: s}}], env: [{name: A, value: $(B)}]"), Unsupported, "value"},
+		{inContainer("env: [{name: A, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]"), Unsupported, "fieldPath"},
+		{inContainer("resources: {limits: {memory: 1GB}}"), Invalid, "memory"},
+		{inContainer("resources: {limits: {nvidia.com/gpu: 1}}"), Unsupported, "gpu"},
+		{inContainer("livenessProbe: {httpGet: {port: 9090}}"), Unsupported, "httpGet.port"},
+		{inContainer("livenessProbe: {httpGet: {}, grpc: {}}"), Invalid, "livenessProbe"},
+		{inContainer("volumeMounts: [{name: a, mountPath: /a}]"), Invalid, "name"},
+		{inContainer("securityContext: {seccompProfile: {type: Localhost}}"), Unsupported, "type"},
+		{annotated("networking.knative.dev/visiblity: cluster-local"), UnknownField, "visiblity]"},
+		{annotated("networking.knativ.dev/visibility: cluster-local"), UnknownField, "visibility]"},
+		{annotated("networking.knative.dev/visibility: clusterlocal"), Unsupported, "visibility]"},
+		{annotated("knative.dev/visibility: cluster-local"), Unsupported, "visibility]"},
+		{annotated("run.googleapis.com/iap-enabled: true"), Unsupported, "enabled]"},
+		{annotated("run.googleapis.com/invoker-iam-disabled: false"), Unsupported, "disabled]"},
+		{annotated("haproxy.router.openshift.io/ip_whitelist: 10.0.0.1"), Unsupported, "whitelist]"},
+		{annotated("run.googleapis.com/novelty: x"), NoEffect, "novelty]"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			got, err := Parse([]byte(c.text))
-			if err == nil || !strings.Contains(err.Error(), c.wantErr) || got != nil {
-				t.Errorf("Parse = %v, %v; want an error containing %q", got, err, c.wantErr)
-			}
-			if err != nil && !isInputError(err) {
-				t.Errorf("error %v is not an input error", err)
-			}
-		})
-	}
-}
-
-func TestParse_MultipleManifests(t *testing.T) {
-	text := "# first\n---\n" + minimalManifest + "---   \n" + strings.Replace(minimalManifest, "hello", "other", 1) + "--- # the end\n"
-	got, err := Parse([]byte(text))
-	if err != nil || len(got) != 2 || got[1].Metadata.Name != "other" {
-		t.Errorf("Parse = %v, %v; want hello and other", got, err)
-	}
-	crlf, err := Parse([]byte(strings.ReplaceAll(text, "\n", "\r\n")))
-	if err != nil || len(crlf) != 2 {
-		t.Errorf("Parse with CRLF = %v, %v; want 2 manifests", crlf, err)
-	}
-}
-
-// FuzzParse checks that every error is an input error, and that every parsed manifest has a name and
-// one container.
-func FuzzParse(f *testing.F) {
-	f.Add([]byte(minimalManifest))
-	f.Add([]byte(minimalManifest + "---\nfairlead: {drain: 30s}\n"))
-	f.Add([]byte("&a [*a]"))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		all, err := Parse(text)
-		if err != nil && !isInputError(err) {
-			t.Errorf("error %v is not an input error", err)
+		f, problems := Parse([]byte(c.text))
+		i := slices.IndexFunc(problems, func(p Problem) bool { return p.Reason == c.reason && strings.HasSuffix(p.Path, c.pathSuffix) })
+		if i < 0 || problems[i].IsError() != (f == nil) {
+			t.Errorf("problems = %v, want %s at %q in:\n%s", problems, c.reason, c.pathSuffix, c.text)
 		}
-		for _, d := range all {
-			if d.Metadata.Name == "" || len(d.Spec.Template.Spec.Containers) != 1 {
-				t.Errorf("Parse accepted invalid manifest %+v", d)
+	}
+}
+
+func TestParse_RestrictionsApplyWhereverTheyAppear(t *testing.T) {
+	for _, entry := range []string{
+		"networking.knative.dev/visibility: cluster-local, run.googleapis.com/ingress: all",
+		"serving.knative.dev/visibility: cluster-local",
+		"run.googleapis.com/ingress: internal",
+		"run.googleapis.com/ingress: internal-and-cloud-load-balancing",
+		"run.googleapis.com/default-url-disabled: 'True'",
+	} {
+		for _, field := range []string{"labels: {" + entry + "}", "annotations: {" + entry + "}"} {
+			for _, text := range []string{replace("name:", field+", name:"), replace("template: {", "template: {metadata: {"+field+"}, ")} {
+				if !mustParse(t, text).Services[0].ClusterLocal {
+					t.Errorf("the service is public:\n%s", text)
+				}
 			}
-			if _, err := d.Request(""); err != nil && !isInputError(err) {
-				t.Errorf("error %v is not an input error", err)
+		}
+	}
+}
+
+func TestParse_SeveralObjects(t *testing.T) {
+	text := "# first\n---\n" + minimal + `--- # second
+apiVersion: v1
+kind: List
+items:
+  - &base {apiVersion: v1, kind: Secret, metadata: {name: db}, data: {a: eA==}}
+  - {<<: *base, kind: ConfigMap}
+---
+`
+	f := mustParse(t, strings.ReplaceAll(text, "\n", "\r\n"))
+	want := map[string]service.SecretValues{"db": {"a": []byte("x")}, "configmap.db": {"a": []byte("eA==")}}
+	if d := cmp.Diff(want, f.Secrets); d != "" || len(f.Services) != 1 {
+		t.Errorf("%d services; secrets differ: %s", len(f.Services), d)
+	}
+}
+
+// FuzzParse checks that every accepted service can be exported and applied again.
+func FuzzParse(f *testing.F) {
+	f.Add([]byte(minimal))
+	f.Add(readFile(f, "testdata/cloud-run.yaml"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		file, _ := Parse(text)
+		if file == nil {
+			return
+		}
+		for _, s := range file.Services {
+			if req, err := s.Request(nil, testDigest, false); err == nil {
+				deployed := applyRequest(nil, req)
+				deployed.Service = s.Name
+				checkRoundTrip(t, deployed, deployed)
 			}
 		}
 	})
-}
-
-func isInputError(err error) bool {
-	var input *naming.InputError
-	return errors.As(err, &input) || errcode.CodeOf(err) == errcode.Invalid
 }

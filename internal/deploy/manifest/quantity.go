@@ -32,3 +32,13 @@ func parseQuantity(text string, scale resource.Scale, hint string) (int64, error
 	}
 	return 0, naming.Invalidf(hint, "invalid quantity %q", text)
 }
+
+// formatMemory is the inverse of ParseMemory.
+func formatMemory(bytes int64) string {
+	return emptyIf(resource.NewQuantity(bytes, resource.BinarySI).String(), bytes == 0)
+}
+
+// formatCPU is the inverse of ParseCPU.
+func formatCPU(milli int64) string {
+	return emptyIf(resource.NewMilliQuantity(milli, resource.DecimalSI).String(), milli == 0)
+}

@@ -73,13 +73,19 @@ func (e DeployEdit) bindAlias(base, pending Template, revs []Revision) (Template
 	if r, ok := findRevision(revs, ResolveAlias(revs, alias)); ok {
 		bound = r.Template
 	}
-	switch {
-	case bound.Metadata.Name != alias:
+	if bound.Metadata.Name != alias {
 		return t, nil
-	case e.Force == "" && bound.Equivalent(t):
-		return bound, nil
 	}
-	return t, naming.Invalidf("change or remove spec.template.metadata.name", "revision %s already exists and cannot be changed", alias)
+	return bound, bound.CheckAliasReuse(t, e.Force != "")
+}
+
+// CheckAliasReuse returns an error if deploying next would give t's alias to another revision.
+func (t Template) CheckAliasReuse(next Template, force bool) error {
+	alias := t.Metadata.Name
+	if alias == "" || alias != next.Metadata.Name || !force && t.Equivalent(next) {
+		return nil
+	}
+	return naming.Invalidf("change or remove spec.template.metadata.name", "revision %s already exists and cannot be changed", alias)
 }
 
 // pinAliases returns the targets with each [Target.Alias] replaced by its revision. A target keeps
@@ -102,7 +108,7 @@ func (d Desired) WithTraffic(targets []Target, revs []Revision) (_ Desired, err 
 		return t.Percent == 0 && t.Tag == "" && cmp.Or(t.Revision, LatestRevision) != LatestRevision
 	})
 	if len(targets) == 0 {
-		return Desired{}, naming.Invalidf("", "traffic percentages add up to 0, not 100")
+		return Desired{}, naming.Invalidf("", "no traffic percentages or tags specified")
 	}
 	for i, t := range targets {
 		if t.Revision == d.Template.Metadata.Name {

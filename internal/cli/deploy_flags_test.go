@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+	"github.com/google/go-cmp/cmp"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+)
+
+func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("env", []byte("# comment\nexport A='x y'\nB=2\nPORT=80\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	digest := "sha256:" + strings.Repeat("a", 64)
+	executable := service.Template{Command: []string{"web"}, Artifact: digest, Env: map[string]string{"A": "1"}}
+	source := service.Template{Command: []string{"./run"}, Source: digest, Secrets: []service.SecretRef{{Name: "db", Env: "S"}}}
+	image := service.Template{User: "1:2", Container: service.Container{Image: "web", Digest: digest, Port: 80}}
+	type changes = map[string]string // nil if the flags are invalid
+	for _, c := range []struct {
+		base  service.Template
+		flags string
+		want  changes
+	}{
+		{executable, "-- sh", changes{"command": "sh", "artifact": ""}},
+		{executable, "--env A- --env B=x=y", changes{"env A": "", "env B": "x=y"}},
+		{executable, "--env B=3 --env-file env", changes{"env A": "x y", "env B": "3"}},
+		{executable, "--secret A=db/url:2 --secret ./key=tls:latest", changes{"env A": "", "secret A": "db/url:2", "secret ./key": "tls"}},
+		{executable, "--image web -- a", changes{"image": "web", "arguments": "a", "command": "", "artifact": ""}},
+		{executable, "--source . -- ./absent", changes{"source": digest, "command": "./absent", "artifact": ""}},
+		{source, "-- ./absent", changes{"command": "./absent"}},
+		{source, "--secret S-", changes{"secret S": ""}},
+		{source, "--env S=1", changes{"secret S": "", "env S": "1"}},
+		{source, "--source= -- sh", changes{"source": "", "command": "sh"}},
+		{image, "--image web", changes{}},
+		{image, "--entrypoint /bin/sh -- a", changes{"command": "/bin/sh", "arguments": "a"}},
+		{image, "--source . -- sh", changes{"source": digest, "command": "sh", "image": "", "port": "", "user": ""}},
+		{image, "--memory 0.5Gi --cpu 1.5 --protocol grpc", changes{"memory": "512Mi", "cpu": "1500m", "protocol": "grpc"}},
+		{image, "--visibility public --label team- --host-name=", changes{"visibility": "", "label team": "", "host names": ""}},
+		{
+			image, "--startup-probe tcpSocket.port=80 --liveness-probe /up,periodSeconds=2",
+			changes{"startup probe": "tcp", "liveness probe": "http /up, period 2s"},
+		},
+		{executable, "--source .", nil},
+		{executable, "--port 80", nil},
+		{image, "--image web --source .", nil},
+		{image, "--env A", nil},
+		{image, "--env PORT=1", nil},
+		{image, "--secret A=db:0", nil},
+		{image, "--memory 1GB", nil},
+		{image, "--liveness-probe grpc,tcpSocket", nil},
+		{image, "--liveness-probe grpc.port=81", nil},
+		{image, "--liveness-probe /,period=1", nil},
+	} {
+		var cmd deployCmd
+		if _, err := kong.Must(&cmd).Parse(strings.Fields("web " + c.flags)); err != nil {
+			t.Fatal(err)
+		}
+		base := &fairleadv1.Service{
+			Template: servicepb.TemplateProto(c.base), Instances: 2, HostNames: []string{"a.example"}, ClusterLocal: true,
+			Labels: map[string]string{"team": "a"}, Annotations: map[string]string{"note": "b"},
+		}
+		uploaded := ""
+		if strings.Contains(c.flags, "--source .") {
+			uploaded = digest
+		}
+		req, _, err := cmd.buildRequest(base, uploaded)
+		if err != nil {
+			if c.want != nil || exitCode(err) != ExitInvalid {
+				t.Errorf("%s: %v", c.flags, err)
+			}
+			continue
+		}
+		got := changes{}
+		for _, d := range manifest.Diff(base, req, true) {
+			got[d.Field] = d.Desired
+		}
+		if d := cmp.Diff(c.want, got); d != "" {
+			t.Errorf("%s: %s", c.flags, d)
+		}
+		if ctr := req.GetTemplate().GetContainer(); ctr.GetImage() != "" && (ctr.GetDigest() == "") != (cmd.Program.Image != nil) {
+			t.Errorf("%s: image digest = %q, want it cleared only by --image", c.flags, ctr.GetDigest())
+		}
+	}
+}

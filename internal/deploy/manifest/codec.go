@@ -1,0 +1,214 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+)
+
+var durationType = reflect.TypeFor[time.Duration]()
+
+// fieldsOf returns the fields of a format type, including those of embedded types.
+func fieldsOf(t reflect.Type) []reflect.StructField {
+	return slices.DeleteFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool { return f.Anonymous })
+}
+
+func foreignFieldsOf(t reflect.Type) foreignFields {
+	if v, ok := reflect.Zero(t).Interface().(interface{ foreign() foreignFields }); ok {
+		return v.foreign()
+	}
+	return foreignFields{}
+}
+
+func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
+
+func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
+
+func isEmpty(n *yaml.Node) bool {
+	return isNull(n) || len(n.Content) == 0 && n.Value == "" || n.ShortTag() == "!!bool" && n.Value == "false"
+}
+
+// decode stores n in v. Unlike the YAML package, it reports every problem with its field's path,
+// and does not quote values, which may be secret.
+func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
+	switch {
+	case n.Kind == yaml.AliasNode:
+		r.decode(path, n.Alias, v)
+	case isNull(n):
+	case v.Kind() == reflect.Pointer:
+		v.Set(reflect.New(v.Type().Elem()))
+		r.decode(path, n, v.Elem())
+	case v.Kind() == reflect.Struct && n.Kind == yaml.MappingNode:
+		r.decodeStruct(path, n, v)
+	case v.Kind() == reflect.Map && n.Kind == yaml.MappingNode:
+		v.Set(reflect.MakeMap(v.Type()))
+		for key, value := range r.entries(path, n) {
+			element := reflect.New(v.Type().Elem()).Elem()
+			r.lines[elementPath(path, key)] = value.Line
+			r.decode(elementPath(path, key), &value, element)
+			v.SetMapIndex(reflect.ValueOf(key), element)
+		}
+	case v.Kind() == reflect.Slice && n.Kind == yaml.SequenceNode:
+		v.Set(reflect.MakeSlice(v.Type(), len(n.Content), len(n.Content)))
+		for i, item := range n.Content {
+			r.lines[elementPath(path, i)] = item.Line
+			r.decode(elementPath(path, i), item, v.Index(i))
+		}
+	case n.Kind != yaml.ScalarNode || !decodeScalar(n, v):
+		r.add(Invalid, path, "must be %s", describeType(v.Type()))
+	}
+}
+
+// entries returns a mapping's values by key, with merge keys applied.
+func (r *report) entries(path string, n *yaml.Node) (values map[string]yaml.Node) {
+	if n.Decode(&values) != nil {
+		r.add(Invalid, path, "must be a mapping with text keys")
+	}
+	for pair := range slices.Chunk(n.Content, 2) {
+		if value, ok := values[pair[0].Value]; ok {
+			value.Line = pair[0].Line // a nested block starts on a later line than its key
+			values[pair[0].Value] = value
+		}
+	}
+	return values
+}
+
+func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
+	values := r.entries(parent, n)
+	var known []string
+	for _, f := range fieldsOf(v.Type()) {
+		name := f.Tag.Get("yaml")
+		value, path := values[name], fieldPath(parent, name)
+		known = append(known, name)
+		delete(values, name)
+		if isNull(&value) {
+			if f.Tag.Get("required") != "" {
+				r.add(Invalid, path, "is required")
+			}
+			continue
+		}
+		r.lines[path] = value.Line
+		field := v.FieldByIndex(f.Index)
+		r.decode(path, &value, field)
+		if enum := f.Tag.Get("enum"); enum != "" && !field.IsZero() {
+			if text := fmt.Sprint(reflect.Indirect(field)); !hasWord(enum, text) {
+				r.add(Unsupported, path, "%q is not supported; use %s", text, strings.ReplaceAll(enum, " ", " or "))
+			}
+		}
+	}
+	for name, value := range values {
+		r.checkForeignField(parent, name, &value, foreignFieldsOf(v.Type()), known)
+	}
+}
+
+func (r *report) checkForeignField(parent, name string, value *yaml.Node, f foreignFields, implemented []string) {
+	path := fieldPath(parent, name)
+	r.lines[path] = value.Line
+	known := slices.Concat(implemented, strings.Fields(f.descriptive+" "+f.ignored+" "+f.unsupported))
+	switch {
+	case !slices.Contains(known, name):
+		hint := "the supported fields here are " + cmp.Or(strings.Join(implemented, ", "), "none")
+		if suggestion := closest(name, known); suggestion != "" {
+			hint = "did you mean " + suggestion + "?"
+		} else if home := usualParent(name); home != "" {
+			hint = "it belongs under " + home
+		}
+		r.add(UnknownField, path, "unknown field; %s", hint)
+	case isEmpty(value):
+	case hasWord(f.ignored, name):
+		r.add(NoEffect, path, "has no effect")
+	case hasWord(f.unsupported, name):
+		r.add(Unsupported, path, "is not supported; remove it if the service can run without it")
+	}
+}
+
+// usualParent returns the path under which a misplaced field probably belongs, or "".
+func usualParent(name string) string {
+	for _, parent := range []struct {
+		path  string
+		value any
+	}{{"spec", serviceSpec{}}, {containerPath, container{}}, {podPath, revisionSpec{}}, {"fairlead", fairleadSpec{}}} {
+		for _, f := range fieldsOf(reflect.TypeOf(parent.value)) {
+			if f.Tag.Get("yaml") == name {
+				return parent.path
+			}
+		}
+	}
+	return ""
+}
+
+// decodeScalar stores n in v, and reports whether it is valid. Any scalar is accepted as text.
+func decodeScalar(n *yaml.Node, v reflect.Value) bool {
+	if n.Decode(v.Addr().Interface()) != nil {
+		return false
+	}
+	switch v.Kind() {
+	case reflect.Int:
+		return n.ShortTag() == "!!int" && v.Int() >= 0 && v.Int() <= math.MaxInt32
+	case reflect.Float64:
+		return v.Float() >= 0 && v.Float() <= math.MaxInt32
+	case reflect.String:
+		return utf8.ValidString(v.String())
+	}
+	return true
+}
+
+func describeType(t reflect.Type) string {
+	if t == durationType {
+		return "a duration with a unit, such as 30s"
+	}
+	return map[reflect.Kind]string{
+		reflect.Struct: "a mapping", reflect.Map: "a mapping", reflect.Slice: "a list",
+		reflect.String: "text", reflect.Bool: "true or false", reflect.Float64: "a number of seconds",
+		reflect.Int: "a whole number from 0 to 2147483647",
+	}[t.Kind()]
+}
+
+// encode is the inverse of decode. It omits empty fields.
+func encode(v reflect.Value) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.MappingNode}
+	switch v.Kind() {
+	case reflect.Pointer:
+		return encode(v.Elem())
+	case reflect.String:
+		return encodeText(v.String())
+	case reflect.Struct:
+		for _, f := range fieldsOf(v.Type()) {
+			if field := v.FieldByIndex(f.Index); !field.IsZero() {
+				if value := encode(field); field.Kind() == reflect.Pointer || !isEmpty(value) {
+					n.Content = append(n.Content, encodeText(f.Tag.Get("yaml")), value)
+				}
+			}
+		}
+	case reflect.Map:
+		m, _ := reflect.TypeAssert[map[string]string](v)
+		for _, key := range slices.Sorted(maps.Keys(m)) {
+			n.Content = append(n.Content, encodeText(key), encodeText(m[key]))
+		}
+	case reflect.Slice:
+		n.Kind = yaml.SequenceNode
+		for _, item := range v.Seq2() {
+			n.Content = append(n.Content, encode(item))
+		}
+	default:
+		n.Kind, n.Value = yaml.ScalarNode, fmt.Sprint(v)
+	}
+	return n
+}
+
+func encodeText(s string) *yaml.Node {
+	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s}
+	if strings.ContainsFunc(s, func(c rune) bool { return !unicode.IsPrint(c) }) {
+		n.Style = yaml.DoubleQuotedStyle // block styles do not preserve all leading white space
+	}
+	return n
+}

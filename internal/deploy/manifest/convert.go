@@ -1,0 +1,266 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	podPath       = "spec.template.spec"
+	containerPath = podPath + ".containers[0]"
+)
+
+// Knative's defaults, which apply to manifests with its apiVersion.
+const (
+	knativePort    = 8080
+	knativeTimeout = 5 * time.Minute
+)
+
+// highConcurrency stands in for unlimited concurrency. It is the highest limit that Knative allows.
+const highConcurrency = 1000
+
+// converter turns one decoded document into a Service.
+type converter struct {
+	*report
+	doc       serviceDocument
+	pod       revisionSpec
+	container container
+	out       *Service
+	t         *service.Template // part of out
+}
+
+func convert(r *report, doc serviceDocument) Service {
+	s, pod := Service{Name: doc.Metadata.Name}, doc.Spec.Template.Spec
+	r.check("metadata.name", naming.CheckServiceName(s.Name))
+	switch n := len(pod.Containers); {
+	case n == 0:
+		r.add(Invalid, podPath+".containers", "must list one container")
+		return s
+	case n > 1:
+		r.add(Unsupported, podPath+".containers[1]", "sidecars are not supported; deploy each container as its own service")
+		return s
+	}
+	c := converter{report: r, doc: doc, pod: pod, container: pod.Containers[0], out: &s, t: &s.template}
+	c.metadata()
+	c.program()
+	c.port()
+	c.environment()
+	c.volumes()
+	c.limits()
+	c.probes()
+	c.extensions()
+	c.security()
+	c.traffic()
+	if !r.failed() {
+		r.check("", service.Desired{
+			Service: s.Name, Instances: max(s.Instances, 1), HostNames: s.HostNames, Traffic: s.Traffic,
+			Labels: s.Labels, Annotations: s.Annotations,
+			Template: s.Template("sha256:" + strings.Repeat("0", 64)), // local files are read later
+		}.Validate())
+	}
+	return s
+}
+
+func (c converter) isKnative() bool { return c.doc.APIVersion != nativeAPIVersion }
+
+func (c converter) program() {
+	in, source := c.container, c.doc.Fairlead.Source
+	c.t.Dir, c.t.Artifact = in.WorkingDir, c.doc.Fairlead.Artifact
+	if strings.HasPrefix(source, "sha256:") {
+		c.t.Source = source
+	} else {
+		c.out.SourceDir = source
+	}
+	if in.Image != "" {
+		c.image()
+		return
+	}
+	if len(c.pod.ImagePullSecrets) > 0 {
+		c.add(NoEffect, podPath+".imagePullSecrets", "has no effect without an image")
+	}
+	switch c.t.Command = slices.Concat(in.Command, in.Args); {
+	case len(c.t.Command) == 0:
+		c.add(Invalid, containerPath, "set an image or a command")
+	case source == "" && strings.Contains(c.t.Command[0], "/"):
+		c.out.Executable = c.t.Command[0]
+	}
+}
+
+func (c converter) image() {
+	const path = containerPath + ".image"
+	in := c.container
+	c.t.Container.Image = in.Image
+	if strings.ContainsAny(in.Image, "${<") || strings.HasPrefix(in.Image, "ko://") {
+		c.add(Invalid, path, "%q contains a placeholder; replace it with the name of a built image", in.Image)
+	} else {
+		c.check(path, service.Template{Container: c.t.Container}.Validate())
+	}
+	c.t.Command, c.t.Container.Args = in.Command, in.Args
+	for i, secret := range c.pod.ImagePullSecrets {
+		if i == 0 {
+			c.t.Container.PullSecret = secret.Name
+		} else {
+			c.add(NoEffect, elementPath(podPath+".imagePullSecrets", i), "has no effect: only the first secret is used")
+		}
+	}
+}
+
+func (c converter) declaredPort() port { return cmp.Or(c.container.Ports...) }
+
+func (c converter) port() {
+	if len(c.container.Ports) > 1 {
+		c.add(Unsupported, containerPath+".ports[1]", "more than one port is not supported")
+	}
+	declared := c.declaredPort()
+	c.t.Protocol = map[string]view.Protocol{"h2c": view.HTTP2, "grpc": view.GRPC}[declared.Name]
+	number := declared.ContainerPort
+	if !c.t.IsContainer() {
+		if number != 0 {
+			c.add(NoEffect, containerPath+".ports[0].containerPort", "has no effect without an image: listen on $PORT")
+		}
+		return
+	}
+	for _, e := range c.container.Env {
+		if e.Name == "PORT" && number == 0 {
+			number, _ = strconv.Atoi(e.Value) // an invalid value is reported with the environment
+		}
+	}
+	if number == 0 && c.isKnative() {
+		number = knativePort
+	}
+	c.t.Container.Port = number
+}
+
+func (c converter) limits() {
+	quantity := func(field, text string, parse func(string) (int64, error)) int64 {
+		n, err := parse(text)
+		c.check(containerPath+".resources."+field, err)
+		return n
+	}
+	in := c.container.Resources
+	c.t.Resources = service.Resources{
+		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, ParseMemory),
+		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
+		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
+		MaxProcesses:       int64(c.doc.Fairlead.MaxProcesses),
+	}
+	c.t.GracePeriod = c.pod.GracePeriod.duration()
+	c.t.RequestTimeout = cmp.Or(c.pod.ResponseStartTimeout, c.pod.Timeout).duration()
+	if c.isKnative() {
+		c.t.RequestTimeout = cmp.Or(c.t.RequestTimeout, knativeTimeout)
+	}
+	if n := c.pod.Concurrency; n != nil {
+		if c.t.Concurrency = cmp.Or(*n, highConcurrency); *n == 0 {
+			c.add(Differs, podPath+".containerConcurrency", "concurrency cannot be unlimited; using %d", highConcurrency)
+		}
+	}
+}
+
+func (c converter) probes() {
+	c.t.Probes = service.Probes{
+		Startup:   c.probe(containerPath+".startupProbe", c.container.StartupProbe),
+		Readiness: c.probe(containerPath+".readinessProbe", c.container.ReadinessProbe),
+		Liveness:  c.probe(containerPath+".livenessProbe", c.container.LivenessProbe),
+	}
+}
+
+func (c converter) probe(path string, in *probe) fleet.Probe {
+	if in == nil || *in == (probe{}) {
+		return fleet.Probe{}
+	}
+	p := fleet.Probe{
+		Type:         fleet.ProbeTCP, // Knative's default
+		InitialDelay: in.InitialDelay.duration(), Period: in.Period.duration(), Timeout: in.Timeout.duration(),
+		SuccessThreshold: in.SuccessThreshold, FailureThreshold: in.FailureThreshold,
+	}
+	switch {
+	case in.HTTP != nil:
+		p.Type, p.Path, p.Headers = fleet.ProbeHTTP, in.HTTP.Path, map[string]string{}
+		if p.Path != "" && p.Path[0] != '/' {
+			p.Path = "/" + p.Path
+		}
+		for _, h := range in.HTTP.Headers {
+			p.Headers[h.Name] = h.Value
+		}
+		c.checkProbePort(path+".httpGet.port", in.HTTP.Port)
+	case in.GRPC != nil:
+		p.Type, p.GRPCService = fleet.ProbeGRPC, in.GRPC.Service
+		c.checkProbePort(path+".grpc.port", in.GRPC.Port)
+	case in.TCP != nil:
+		c.checkProbePort(path+".tcpSocket.port", in.TCP.Port)
+	case in.Exec != nil:
+		p.Type, p.Command = fleet.ProbeExec, in.Exec.Command
+	default:
+		return p
+	}
+	c.exactlyOne(path, "httpGet, tcpSocket, grpc and exec", in.HTTP != nil, in.TCP != nil, in.GRPC != nil, in.Exec != nil)
+	return p
+}
+
+func (c converter) checkProbePort(path, port string) {
+	declared := c.declaredPort()
+	number := strconv.Itoa(cmp.Or(c.t.Container.Port, declared.ContainerPort))
+	if !slices.Contains([]string{"", "0", "user-port", declared.Name, number}, port) {
+		c.add(Unsupported, path, "a probe can only use the serving port; omit the port, or declare it as containerPort")
+	}
+}
+
+// extensions applies the fields under "fairlead", which override their Knative counterparts.
+func (c converter) extensions() {
+	in, t := c.doc.Fairlead, c.t
+	t.User, t.Drain, t.Idempotent = in.User, in.Drain, in.Idempotent
+	t.Group, t.Handover = in.RequestGroup, in.Handover
+	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
+	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
+	c.out.Instances = cmp.Or(in.Instances, c.out.Instances)
+	var err error
+	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)
+	c.check("fairlead.hostNames", err)
+}
+
+func (c converter) security() {
+	const path = containerPath + ".securityContext"
+	pod, own := c.pod.SecurityContext, c.container.SecurityContext
+	if !c.t.IsContainer() {
+		for _, p := range []string{podPath + ".securityContext", path} {
+			if c.lines[p] != 0 {
+				c.add(Unsupported, p, "cannot be enforced without an image; to choose a user, set fairlead.user")
+			}
+		}
+		return
+	}
+	switch user, group := cmp.Or(own.RunAsUser, pod.RunAsUser), cmp.Or(own.RunAsGroup, pod.RunAsGroup); {
+	case user != nil && c.t.User != "":
+		c.add(Invalid, "fairlead.user", "cannot be combined with runAsUser")
+	case user != nil && group != nil:
+		c.t.User = fmt.Sprintf("%d:%d", *user, *group)
+	case user != nil:
+		c.t.User = strconv.Itoa(*user)
+	case group != nil:
+		c.add(Unsupported, path, "runAsGroup is not supported without runAsUser")
+	}
+	if own.AllowEscalation {
+		c.add(NoEffect, path+".allowPrivilegeEscalation", "has no effect: containers can never gain privileges")
+	}
+	c.t.Container.RunAsNonRoot = *cmp.Or(own.RunAsNonRoot, pod.RunAsNonRoot, new(false))
+	c.t.Container.ReadOnlyRoot, c.t.Container.DropCapabilities = own.ReadOnlyRoot, own.Capabilities.Drop
+}
+
+func (c converter) traffic() {
+	for i, in := range c.doc.Spec.Traffic {
+		if in.LatestRevision != nil {
+			c.exactlyOne(elementPath("spec.traffic", i), "latestRevision: true and revisionName",
+				*in.LatestRevision, in.RevisionName != "")
+		}
+		c.out.Traffic = append(c.out.Traffic, service.Target{Revision: in.RevisionName, Percent: in.Percent, Tag: in.Tag})
+	}
+}

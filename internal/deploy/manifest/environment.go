@@ -1,0 +1,195 @@
+package manifest
+
+import (
+	"cmp"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+func (c converter) environment() {
+	c.t.Env = map[string]string{}
+	for i, in := range c.container.EnvFrom {
+		at := elementPath(containerPath+".envFrom", i)
+		if !c.exactlyOne(at, "secretRef and configMapRef", in.Secret != nil, in.ConfigMap != nil) {
+			continue
+		}
+		from := cmp.Or(in.Secret, in.ConfigMap)
+		c.addSecretRef(at, in.ConfigMap != nil, service.SecretRef{
+			Name: from.Name, Version: from.Version, Optional: from.Optional, AllKeys: true, Env: in.Prefix,
+		})
+	}
+	seen := map[string]bool{}
+	for i, in := range c.container.Env {
+		at := elementPath(containerPath+".env", i)
+		if seen[in.Name] {
+			c.add(NoEffect, at, "%s is defined again, which replaces the earlier value", in.Name)
+		}
+		seen[in.Name] = true
+		if in.Name != "PORT" {
+			c.variable(at, in)
+		} else if port := c.t.Container.Port; port == 0 || in.Value != strconv.Itoa(port) {
+			c.add(Invalid, at, "PORT is always the port to listen on; remove it, or make it equal the image's containerPort")
+		}
+	}
+}
+
+func (c converter) variable(at string, in envVar) {
+	c.check(at+".name", service.CheckEnvName(in.Name))
+	value, from := c.expand(at+".value", in.Value), in.ValueFrom
+	delete(c.t.Env, in.Name)
+	c.t.Secrets = slices.DeleteFunc(c.t.Secrets, func(s service.SecretRef) bool { return !s.AllKeys && s.Env == in.Name })
+	switch {
+	case from == nil:
+		c.t.Env[in.Name] = value
+	case !c.exactlyOne(at, "value and valueFrom", value != "", true):
+	case !c.exactlyOne(at+".valueFrom", "secretKeyRef, configMapKeyRef and fieldRef",
+		from.Secret != nil, from.ConfigMap != nil, from.Field != nil):
+	case from.Field != nil:
+		c.t.Env[in.Name] = c.fieldValue(at+".valueFrom.fieldRef.fieldPath", from.Field.FieldPath)
+	default:
+		ref := cmp.Or(from.Secret, from.ConfigMap).secretRef(from.ConfigMap != nil)
+		ref.Env = in.Name
+		c.addSecretRef(at+".valueFrom", from.ConfigMap != nil, ref)
+	}
+}
+
+var variableReference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
+
+// expand replaces references to earlier variables, by the rules of Kubernetes.
+func (c converter) expand(at, value string) string {
+	return variableReference.ReplaceAllStringFunc(value, func(reference string) string {
+		if reference == "$$" {
+			return "$"
+		}
+		name := reference[2 : len(reference)-1]
+		mayDefine := func(s service.SecretRef) bool { return s.Env == name || s.AllKeys && strings.HasPrefix(name, s.Env) }
+		switch earlier, defined := c.t.Env[name]; {
+		case earlier == Redacted || len(earlier) > maxReferencedBytes:
+			c.add(Invalid, at, "cannot expand %s: its value is hidden or too long", reference)
+		case defined:
+			return earlier
+		case name == "PORT" && c.t.Container.Port != 0:
+			return strconv.Itoa(c.t.Container.Port)
+		case name == "PORT" || slices.ContainsFunc(c.t.Secrets, mayDefine):
+			c.add(Unsupported, at, "cannot expand %s, which only the host knows; use it in args, "+
+				"or store the whole value as a secret", reference)
+		}
+		return reference
+	})
+}
+
+// maxReferencedBytes keeps a chain of references from growing exponentially.
+const maxReferencedBytes = 8 << 10
+
+// fieldValue returns the value of a pod field that is the same for every instance.
+func (c converter) fieldValue(at, field string) string {
+	metadata := c.doc.Spec.Template.Metadata
+	switch name, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['"); name {
+	case "metadata.namespace":
+		return cmp.Or(c.doc.Metadata.Namespace, defaultNamespace)
+	case "metadata.name":
+		c.add(Differs, at, "every instance gets the name of the service; $FAIRLEAD_INSTANCE is unique")
+		return c.out.Name
+	case "metadata.annotations":
+		return metadata.Annotations[key]
+	case "metadata.labels":
+		if key == "serving.knative.dev/service" || key == "serving.knative.dev/configuration" {
+			return c.out.Name
+		}
+		if !strings.HasPrefix(key, "serving.knative.dev/") {
+			return metadata.Labels[key]
+		}
+	}
+	c.add(Unsupported, at, "%s is not supported; use the name, the namespace, or a label or annotation of the template", field)
+	return ""
+}
+
+// keyAsVersion returns the version that key stands for in Cloud Run, whose secrets have no keys.
+func keyAsVersion(key string) (version int, ok bool) {
+	n, err := strconv.ParseUint(key, 10, 31)
+	return int(n), key == "latest" || err == nil && n > 0
+}
+
+func (k keyRef) secretRef(isConfigMap bool) service.SecretRef {
+	ref := service.SecretRef{Name: k.Name, Key: k.Key, Optional: k.Optional}
+	if k.Version != nil {
+		ref.Version = *k.Version
+	} else if version, ok := keyAsVersion(k.Key); ok && !isConfigMap {
+		ref.Key, ref.Version = "", version
+	}
+	return ref
+}
+
+func (c converter) addSecretRef(at string, isConfigMap bool, ref service.SecretRef) {
+	c.check(at, service.CheckSecretName(ref.Name))
+	if isConfigMap {
+		ref.Name = configMapPrefix + ref.Name
+		c.add(Differs, at, "the ConfigMap is read from the secret %s, which applying the ConfigMap creates", ref.Name)
+	}
+	c.t.Secrets = append(c.t.Secrets, ref)
+}
+
+func (c converter) volumes() {
+	byName := map[string]volume{}
+	for i, v := range c.pod.Volumes {
+		at := elementPath(podPath+".volumes", i)
+		if _, duplicate := byName[v.Name]; duplicate {
+			c.add(Invalid, at, "duplicate volume %s", v.Name)
+		}
+		byName[v.Name] = v
+		hasFiles := v.Secret != nil || v.ConfigMap != nil // otherwise it defaults to emptyDir
+		c.exactlyOne(at, "secret, configMap and emptyDir", v.Secret != nil, v.ConfigMap != nil, v.EmptyDir != nil || !hasFiles)
+		if !slices.ContainsFunc(c.container.VolumeMounts, func(m volumeMount) bool { return m.Name == v.Name }) {
+			c.add(NoEffect, at, "has no effect, because it is not mounted")
+		}
+	}
+	mounted := map[[2]string]bool{} // by volume and subPath
+	for i, m := range c.container.VolumeMounts {
+		at, dir := elementPath(containerPath+".volumeMounts", i), [2]string{m.Name, m.SubPath}
+		switch v, ok := byName[m.Name]; {
+		case !ok:
+			c.add(Invalid, at+".name", "there is no volume %q", m.Name)
+		case v.Secret != nil:
+			c.mountFiles(at, m, *v.Secret, false)
+		case v.ConfigMap != nil:
+			c.mountFiles(at, m, secretVolume(*v.ConfigMap), true)
+		case m.ReadOnly || mounted[dir] || !c.t.IsContainer():
+			c.add(Unsupported, at, "an emptyDir volume needs an image, and must be mounted once and writable")
+		default:
+			mounted[dir] = true
+			c.t.Container.EmptyDirs = append(c.t.Container.EmptyDirs, m.MountPath)
+		}
+	}
+}
+
+func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {
+	mount := func(key, target string, allKeys bool) {
+		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
+		ref.Path, ref.AllKeys = target, allKeys
+		c.addSecretRef(at, isConfigMap, ref)
+	}
+	selected := slices.IndexFunc(v.Items, func(item volumeItem) bool { return item.Path == m.SubPath })
+	switch {
+	case m.MountPath == "":
+		c.add(Invalid, at+".mountPath", "is required")
+	case len(v.Items) == 0:
+		mount(m.SubPath, m.MountPath, m.SubPath == "")
+	case m.SubPath == "":
+		for _, item := range v.Items {
+			if !filepath.IsLocal(item.Path) {
+				c.add(Invalid, at, "item path %q is outside volume %s", item.Path, m.Name)
+			}
+			mount(item.Key, path.Join(m.MountPath, item.Path), false)
+		}
+	case selected >= 0:
+		mount(v.Items[selected].Key, m.MountPath, false)
+	default:
+		c.add(Invalid, at+".subPath", "volume %s has no item with this path", m.Name)
+	}
+}

@@ -1,0 +1,161 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// Export writes a YAML manifest for s. Applying it to the same cluster changes nothing. Uploaded
+// programs appear as digests.
+func Export(w io.Writer, s *fairleadv1.Service) error {
+	t := servicepb.TemplateFromProto(s.GetTemplate())
+	doc := serviceDocument{
+		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
+		Fairlead: fairleadSpec{
+			Source: t.Source, Artifact: t.Artifact, Instances: int(s.GetInstances()), HostNames: s.GetHostNames(),
+			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
+			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout,
+			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
+		},
+	}
+	doc.Spec.Template = revisionTemplate{
+		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
+		Spec:     exportRevision(t),
+	}
+	for _, target := range s.GetTraffic() {
+		doc.Spec.Traffic = append(doc.Spec.Traffic, trafficTarget{
+			RevisionName: target.GetRevision(), LatestRevision: nilIfZero(target.GetRevision() == ""),
+			Percent: int(target.GetPercent()), Tag: target.GetTag(),
+		})
+	}
+	encoder := yaml.NewEncoder(w)
+	encoder.SetIndent(2)
+	return cmp.Or(encoder.Encode(encode(reflect.ValueOf(doc))), encoder.Close())
+}
+
+func nilIfZero[T comparable](v T) *T {
+	var zero T
+	if v == zero {
+		return nil
+	}
+	return &v
+}
+
+func exportMetadata(s *fairleadv1.Service) objectMeta {
+	m := objectMeta{Name: s.GetService(), Labels: map[string]string{}, Annotations: s.GetAnnotations()}
+	maps.Copy(m.Labels, s.GetLabels())
+	if m.Namespace = m.Labels[namespaceLabel]; m.Namespace != "" {
+		delete(m.Labels, namespaceLabel)
+	}
+	if s.GetClusterLocal() {
+		m.Labels[visibilityLabel] = clusterLocal
+	}
+	return m
+}
+
+func exportRevision(t service.Template) revisionSpec {
+	pod := revisionSpec{
+		Concurrency: nilIfZero(t.Concurrency), Timeout: toSeconds(t.RequestTimeout), GracePeriod: toSeconds(t.GracePeriod),
+		Containers: []container{exportContainer(t)},
+	}
+	if name := t.Container.PullSecret; name != "" {
+		pod.ImagePullSecrets = []objectName{{name}}
+	}
+	for _, ref := range t.Secrets {
+		pod.addSecret(ref)
+	}
+	for _, dir := range t.Container.EmptyDirs {
+		pod.mount(volume{EmptyDir: &emptyDir{}}, dir, "")
+	}
+	return pod
+}
+
+func exportContainer(t service.Template) container {
+	c := container{
+		Image: t.Container.Image, Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir,
+		Resources: resources{
+			Limits:   limits{CPU: formatCPU(t.Resources.MilliCPU), Memory: formatMemory(t.Resources.MemoryBytes)},
+			Requests: requests{Memory: formatMemory(t.Resources.MemoryRequestBytes)},
+		},
+		StartupProbe:   exportProbe(t.Probes.Startup),
+		ReadinessProbe: exportProbe(t.Probes.Readiness),
+		LivenessProbe:  exportProbe(t.Probes.Liveness),
+		SecurityContext: containerSecurity{
+			podSecurity:  podSecurity{RunAsNonRoot: nilIfZero(t.Container.RunAsNonRoot)},
+			ReadOnlyRoot: t.Container.ReadOnlyRoot,
+			Capabilities: capabilities{Drop: t.Container.DropCapabilities},
+		},
+	}
+	if t.Container.Port != 0 {
+		c.Ports = []port{{ContainerPort: t.Container.Port}}
+	}
+	for _, name := range slices.Sorted(maps.Keys(t.Env)) {
+		value := t.Env[name]
+		if variableReference.MatchString(value) {
+			value = strings.ReplaceAll(value, "$", "$$")
+		}
+		c.Env = append(c.Env, envVar{Name: name, Value: value})
+	}
+	return c
+}
+
+func (pod *revisionSpec) addSecret(ref service.SecretRef) {
+	key := keyRef{Name: ref.Name, Key: ref.Key, Version: nilIfZero(ref.Version), Optional: ref.Optional}
+	if _, ambiguous := keyAsVersion(ref.Key); ambiguous {
+		key.Version = &ref.Version
+	}
+	files := volumeFiles{Version: key.Version, Optional: ref.Optional}
+	switch c := &pod.Containers[0]; {
+	case ref.Path != "" && ref.AllKeys:
+		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, ref.Path, "")
+	case ref.Path != "":
+		files.Items = []volumeItem{{Key: ref.Key, Path: "file"}}
+		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, ref.Path, "file")
+	case ref.AllKeys:
+		c.EnvFrom = append(c.EnvFrom, envSource{Prefix: ref.Env, Secret: &allKeysRef{ref.Name, ref.Version, ref.Optional}})
+	default:
+		c.Env = append(c.Env, envVar{Name: ref.Env, ValueFrom: &valueSource{Secret: &key}})
+	}
+}
+
+func (pod *revisionSpec) mount(v volume, path, subPath string) {
+	v.Name = fmt.Sprintf("volume-%d", len(pod.Volumes)+1)
+	pod.Volumes = append(pod.Volumes, v)
+	c := &pod.Containers[0]
+	c.VolumeMounts = append(c.VolumeMounts, volumeMount{Name: v.Name, MountPath: path, SubPath: subPath})
+}
+
+func exportProbe(p fleet.Probe) *probe {
+	out := &probe{
+		InitialDelay: toSeconds(p.InitialDelay), Period: toSeconds(p.Period), Timeout: toSeconds(p.Timeout),
+		SuccessThreshold: p.SuccessThreshold, FailureThreshold: p.FailureThreshold,
+	}
+	switch p.Type {
+	case fleet.ProbeHTTP:
+		out.HTTP = &httpAction{Path: p.Path}
+		for _, name := range slices.Sorted(maps.Keys(p.Headers)) {
+			out.HTTP.Headers = append(out.HTTP.Headers, httpHeader{name, p.Headers[name]})
+		}
+	case fleet.ProbeTCP:
+		out.TCP = &probeAddress{}
+	case fleet.ProbeGRPC:
+		out.GRPC = &grpcAction{Service: p.GRPCService}
+	case fleet.ProbeExec:
+		out.Exec = &execAction{Command: p.Command}
+	default:
+		return nil
+	}
+	return out
+}

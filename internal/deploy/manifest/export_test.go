@@ -1,0 +1,133 @@
+package manifest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"pgregory.net/rapid"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+var testDigest = "sha256:" + strings.Repeat("a", 64)
+
+// checkRoundTrip checks that exporting shown, and applying the result over deployed, changes nothing.
+func checkRoundTrip(t rapid.TB, shown, deployed *fairleadv1.Service) {
+	var text strings.Builder
+	if err := Export(&text, shown); err != nil {
+		t.Fatal(err)
+	}
+	req, err := mustParse(t, text.String()).Services[0].Request(&fairleadv1.GetServiceResponse{Service: deployed}, "", false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diffs := Diff(deployed, req, true); len(diffs) > 0 || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
+		t.Fatalf("applying this changes %q:\n%s", diffs, &text)
+	}
+}
+
+func oneOf[T any](t *rapid.T, values ...T) T { return rapid.SampledFrom(values).Draw(t, "choice") }
+
+func drawText(t *rapid.T) string {
+	awkward := rapid.SampledFrom([]string{"null", "~", "true", "no", "010", "1e3", "<<", "2026-01-01", "$(A)", "$$(PORT)"})
+	text := rapid.OneOf(rapid.String(), rapid.StringMatching(`[$()A \t\n#:'"-]*`), awkward).Draw(t, "text")
+	return strings.ReplaceAll(text, "\x00", "")
+}
+
+func drawDuration(t *rapid.T) time.Duration {
+	return oneOf(t, 0, time.Duration(rapid.Int64Range(1e9, int64(24*time.Hour)).Draw(t, "duration")))
+}
+
+func drawProbe(t *rapid.T) fleet.Probe {
+	return oneOf(t, fleet.Probe{}, fleet.Probe{Type: fleet.ProbeTCP},
+		fleet.Probe{Type: fleet.ProbeHTTP, Path: oneOf(t, "", "/up"), Headers: map[string]string{"Host": "a"}, Period: drawDuration(t)},
+		fleet.Probe{Type: fleet.ProbeGRPC, GRPCService: oneOf(t, "", "s"), Timeout: drawDuration(t), FailureThreshold: 2},
+		fleet.Probe{Type: fleet.ProbeExec, Command: []string{"sh", drawText(t)}, InitialDelay: drawDuration(t), SuccessThreshold: 1})
+}
+
+func drawTemplate(t *rapid.T) service.Template {
+	flag := func() bool { return oneOf(t, false, true) }
+	out := oneOf(t,
+		service.Template{Command: []string{"server", drawText(t)}, Artifact: oneOf(t, "", testDigest)},
+		service.Template{Command: []string{"./run.sh"}, Source: testDigest},
+		service.Template{Command: oneOf(t, nil, []string{"/bin/sh"}), Dir: "/app", Container: service.Container{
+			Image: "web:1", Digest: testDigest, PullSecret: oneOf(t, "", "login"), Args: []string{drawText(t)},
+			Port: oneOf(t, 0, 80), EmptyDirs: []string{"/b", "/a"}, ReadOnlyRoot: flag(), RunAsNonRoot: flag(),
+			DropCapabilities: oneOf(t, nil, []string{"ALL"}),
+		}})
+	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
+		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "min-scale": "7"},
+	})
+	out.Env = map[string]string{"A": drawText(t), "b.c": drawText(t)}
+	out.User, out.Group, out.Handover = oneOf(t, "", "0"), oneOf(t, "", "g"), oneOf(t, "", service.HandoverExclusive)
+	out.Protocol, out.Concurrency, out.Idempotent = oneOf(t, "", view.HTTP, view.GRPC), oneOf(t, 0, 5), flag()
+	out.RequestTimeout, out.Drain, out.GracePeriod = drawDuration(t), drawDuration(t), drawDuration(t)/100
+	out.ReadyTimeout = drawDuration(t)
+	out.Probes = service.Probes{Startup: drawProbe(t), Readiness: drawProbe(t), Liveness: drawProbe(t)}
+	out.Resources = oneOf(t, service.Resources{}, service.Resources{
+		MemoryBytes: rapid.Int64Range(1<<30, 1<<40).Draw(t, "memory"), MemoryRequestBytes: 1000,
+		MilliCPU: rapid.Int64Range(0, 1e6).Draw(t, "cpu"), MaxProcesses: 50,
+	})
+	for _, i := range rapid.Permutation([]int{0, 1, 2}).Draw(t, "order") {
+		ref := oneOf(t, service.SecretRef{AllKeys: true}, service.SecretRef{Key: oneOf(t, "", "k", "latest", "2")})
+		ref.Name, ref.Version, ref.ResolvedVersion, ref.Optional = "db", oneOf(t, 0, 4), 4, flag()
+		switch {
+		case flag():
+			ref.Env = fmt.Sprint("S", i)
+		case out.IsContainer():
+			ref.Path = fmt.Sprint("/keys/", i)
+		default:
+			ref.Path = fmt.Sprint("./", i)
+		}
+		out.Secrets = append(out.Secrets, ref)
+	}
+	return out
+}
+
+func TestExport_RoundTrip(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		deployed := &fairleadv1.Service{
+			Service: "web", Template: servicepb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 1, 3),
+			HostNames: oneOf(t, nil, []string{"*.example.com"}), ClusterLocal: oneOf(t, false, true),
+			Labels:      oneOf(t, nil, map[string]string{namespaceLabel: "prod", "empty": ""}),
+			Annotations: map[string]string{"note": drawText(t)},
+			Traffic:     oneOf(t, nil, []*fairleadv1.TrafficTarget{{Revision: "web-00001", Percent: 100, Tag: "old"}, {}}),
+		}
+		checkRoundTrip(t, deployed, deployed)
+		redacted := proto.CloneOf(deployed)
+		redacted.Template.Env["A"] = Redacted
+		checkRoundTrip(t, redacted, deployed)
+	})
+}
+
+func TestDiff_CoversEveryTemplateField(t *testing.T) {
+	for seed := range 15 {
+		base := &fairleadv1.Service{Template: servicepb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
+		req := &fairleadv1.DeployRequest{Template: proto.CloneOf(base.GetTemplate())}
+		var clearEach func(protoreflect.Message)
+		clearEach = func(m protoreflect.Message) {
+			for f, v := range proto.Clone(m.Interface()).ProtoReflect().Range {
+				m.Clear(f)
+				same := servicepb.TemplateFromProto(req.GetTemplate()).Equivalent(servicepb.TemplateFromProto(base.GetTemplate()))
+				if diffs := Diff(base, req, false); same != (len(diffs) == 0) {
+					t.Fatalf("after clearing %s, the differences are %v", f.FullName(), diffs)
+				}
+				m.Set(f, v)
+				if f.Message() != nil && f.IsList() {
+					clearEach(v.List().Get(0).Message())
+				} else if f.Message() != nil && !f.IsMap() {
+					clearEach(v.Message())
+				}
+			}
+		}
+		clearEach(req.GetTemplate().ProtoReflect())
+	}
+}

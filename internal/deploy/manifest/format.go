@@ -1,0 +1,358 @@
+package manifest
+
+import (
+	"math"
+	"time"
+)
+
+// The types in this file define the manifest format. The decoder, the encoder and the JSON Schema
+// all derive from them. The tag "yaml" names a field, "doc" describes it, "enum" lists its allowed
+// values, and "required" makes it mandatory.
+
+// foreignFields lists, separated by spaces, the Kubernetes fields that a type does not implement.
+type foreignFields struct {
+	descriptive string // accepted silently, since they do not affect a service anywhere
+	ignored     string // accepted with a warning
+	unsupported string // refused, unless empty or false
+}
+
+const nativeAPIVersion = "fairlead.dev/v1"
+
+type serviceDocument struct {
+	APIVersion string       `yaml:"apiVersion" required:"true" enum:"fairlead.dev/v1 serving.knative.dev/v1 serving.knative.dev/v1beta1 serving.knative.dev/v1alpha1"`
+	Kind       string       `yaml:"kind" required:"true" enum:"Service"`
+	Metadata   objectMeta   `yaml:"metadata" required:"true"`
+	Spec       serviceSpec  `yaml:"spec" required:"true"`
+	Fairlead   fairleadSpec `yaml:"fairlead" doc:"Settings that Knative does not have."`
+}
+
+func (serviceDocument) foreign() foreignFields { return foreignFields{descriptive: "status"} }
+
+type objectMeta struct {
+	Name        string            `yaml:"name"`
+	Namespace   string            `yaml:"namespace" doc:"Kept as the service label fairlead.dev/namespace."`
+	Labels      map[string]string `yaml:"labels"`
+	Annotations map[string]string `yaml:"annotations"`
+}
+
+func (objectMeta) foreign() foreignFields {
+	return foreignFields{
+		descriptive: "creationTimestamp generation managedFields resourceVersion selfLink uid",
+		ignored:     "finalizers generateName ownerReferences",
+		unsupported: "deletionGracePeriodSeconds deletionTimestamp",
+	}
+}
+
+type serviceSpec struct {
+	Template revisionTemplate `yaml:"template" required:"true" doc:"Changing the template creates a revision."`
+	Traffic  []trafficTarget  `yaml:"traffic" doc:"The whole traffic split. If omitted, the current one is kept."`
+}
+
+func (serviceSpec) foreign() foreignFields {
+	return foreignFields{unsupported: "manual pinned release runLatest"}
+}
+
+type trafficTarget struct {
+	RevisionName   string `yaml:"revisionName"`
+	LatestRevision *bool  `yaml:"latestRevision" doc:"True by default if there is no revisionName."`
+	Percent        int    `yaml:"percent"`
+	Tag            string `yaml:"tag" doc:"Also serves the revision at the host name TAG---SERVICE."`
+}
+
+func (trafficTarget) foreign() foreignFields {
+	return foreignFields{descriptive: "url", unsupported: "configurationName"}
+}
+
+type revisionTemplate struct {
+	Metadata objectMeta   `yaml:"metadata"`
+	Spec     revisionSpec `yaml:"spec" required:"true"`
+}
+
+type revisionSpec struct {
+	Concurrency          *int         `yaml:"containerConcurrency" doc:"Concurrent requests per instance. Default: 100. Zero means 1000."`
+	Timeout              seconds      `yaml:"timeoutSeconds" doc:"Time to the first byte of a response, including queueing."`
+	ResponseStartTimeout seconds      `yaml:"responseStartTimeoutSeconds" doc:"Overrides timeoutSeconds."`
+	GracePeriod          seconds      `yaml:"terminationGracePeriodSeconds" doc:"Time from SIGTERM to SIGKILL. Default: 10."`
+	Containers           []container  `yaml:"containers" required:"true" doc:"Exactly one."`
+	Volumes              []volume     `yaml:"volumes"`
+	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
+	SecurityContext      podSecurity  `yaml:"securityContext"`
+	HostUsers            *bool        `yaml:"hostUsers" enum:"true"`
+}
+
+func (revisionSpec) foreign() foreignFields {
+	return foreignFields{
+		ignored: "affinity automountServiceAccountToken dnsPolicy enableServiceLinks hostname " +
+			"idleTimeoutSeconds nodeName nodeSelector os overhead preemptionPolicy priority " +
+			"priorityClassName restartPolicy schedulerName serviceAccount serviceAccountName " +
+			"setHostnameAsFQDN shareProcessNamespace subdomain tolerations topologySpreadConstraints",
+		unsupported: "activeDeadlineSeconds dnsConfig ephemeralContainers hostAliases hostIPC hostNetwork " +
+			"hostPID initContainers readinessGates resourceClaims resources runtimeClassName schedulingGates",
+	}
+}
+
+type objectName struct {
+	Name string `yaml:"name" required:"true"`
+}
+
+type container struct {
+	Image           string            `yaml:"image" doc:"If omitted, the command runs as a process on the host."`
+	Command         []string          `yaml:"command" doc:"Without an image or a source, a program with a slash is a local file to upload."`
+	Args            []string          `yaml:"args"`
+	WorkingDir      string            `yaml:"workingDir"`
+	Ports           []port            `yaml:"ports" doc:"At most one."`
+	Env             []envVar          `yaml:"env"`
+	EnvFrom         []envSource       `yaml:"envFrom"`
+	VolumeMounts    []volumeMount     `yaml:"volumeMounts"`
+	Resources       resources         `yaml:"resources"`
+	StartupProbe    *probe            `yaml:"startupProbe" doc:"Must pass before the other probes begin."`
+	ReadinessProbe  *probe            `yaml:"readinessProbe" doc:"Decides whether an instance receives traffic."`
+	LivenessProbe   *probe            `yaml:"livenessProbe" doc:"Restarts an instance when it fails."`
+	SecurityContext containerSecurity `yaml:"securityContext"`
+}
+
+func (container) foreign() foreignFields {
+	return foreignFields{
+		descriptive: "name",
+		ignored: "imagePullPolicy resizePolicy restartPolicy stdin stdinOnce terminationMessagePath " +
+			"terminationMessagePolicy tty",
+		unsupported: "lifecycle volumeDevices",
+	}
+}
+
+type port struct {
+	Name          string `yaml:"name" doc:"The name h2c selects HTTP/2, which also carries gRPC."`
+	ContainerPort int    `yaml:"containerPort"`
+	Protocol      string `yaml:"protocol" enum:"TCP"`
+}
+
+func (port) foreign() foreignFields { return foreignFields{unsupported: "hostIP hostPort"} }
+
+type envVar struct {
+	Name      string       `yaml:"name" required:"true"`
+	Value     string       `yaml:"value" doc:"$(NAME) stands for an earlier variable, and $$ for $."`
+	ValueFrom *valueSource `yaml:"valueFrom"`
+}
+
+type valueSource struct {
+	Secret    *keyRef   `yaml:"secretKeyRef"`
+	ConfigMap *keyRef   `yaml:"configMapKeyRef" doc:"Reads the secret configmap.NAME."`
+	Field     *fieldRef `yaml:"fieldRef"`
+}
+
+func (valueSource) foreign() foreignFields {
+	return foreignFields{unsupported: "fileKeyRef resourceFieldRef"}
+}
+
+type keyRef struct {
+	Name     string `yaml:"name" required:"true"`
+	Key      string `yaml:"key" doc:"Unless version is set, latest or a number is a version, as in Cloud Run."`
+	Version  *int   `yaml:"version" doc:"Zero means the latest."`
+	Optional bool   `yaml:"optional"`
+}
+
+type fieldRef struct {
+	FieldPath string `yaml:"fieldPath" required:"true"`
+}
+
+func (fieldRef) foreign() foreignFields { return foreignFields{descriptive: "apiVersion"} }
+
+type envSource struct {
+	Prefix    string      `yaml:"prefix"`
+	Secret    *allKeysRef `yaml:"secretRef"`
+	ConfigMap *allKeysRef `yaml:"configMapRef" doc:"Reads the secret configmap.NAME."`
+}
+
+type allKeysRef struct {
+	Name     string `yaml:"name" required:"true"`
+	Version  int    `yaml:"version" doc:"Zero means the latest."`
+	Optional bool   `yaml:"optional"`
+}
+
+type volumeMount struct {
+	Name      string `yaml:"name" required:"true"`
+	MountPath string `yaml:"mountPath" required:"true"`
+	SubPath   string `yaml:"subPath" doc:"Mounts one file of the volume at mountPath."`
+	ReadOnly  bool   `yaml:"readOnly"`
+}
+
+func (volumeMount) foreign() foreignFields {
+	return foreignFields{ignored: "mountPropagation recursiveReadOnly", unsupported: "subPathExpr"}
+}
+
+type volume struct {
+	Name      string           `yaml:"name" required:"true"`
+	Secret    *secretVolume    `yaml:"secret"`
+	ConfigMap *configMapVolume `yaml:"configMap" doc:"Reads the secret configmap.NAME."`
+	EmptyDir  *emptyDir        `yaml:"emptyDir"`
+}
+
+func (volume) foreign() foreignFields {
+	return foreignFields{unsupported: "csi downwardAPI ephemeral hostPath image nfs persistentVolumeClaim projected"}
+}
+
+type secretVolume struct {
+	Name string `yaml:"secretName" required:"true"`
+	volumeFiles
+}
+
+type configMapVolume struct {
+	Name string `yaml:"name" required:"true"`
+	volumeFiles
+}
+
+type volumeFiles struct {
+	Items    []volumeItem `yaml:"items" doc:"If omitted, each key becomes a file."`
+	Version  *int         `yaml:"version" doc:"Zero means the latest."`
+	Optional bool         `yaml:"optional"`
+}
+
+func (volumeFiles) foreign() foreignFields { return foreignFields{ignored: "defaultMode"} }
+
+type volumeItem struct {
+	Key  string `yaml:"key" doc:"Unless version is set, latest or a number is a version, as in Cloud Run."`
+	Path string `yaml:"path" required:"true"`
+}
+
+func (volumeItem) foreign() foreignFields { return foreignFields{ignored: "mode"} }
+
+type emptyDir struct{}
+
+func (emptyDir) foreign() foreignFields { return foreignFields{ignored: "medium sizeLimit"} }
+
+type resources struct {
+	Limits   limits   `yaml:"limits"`
+	Requests requests `yaml:"requests"`
+}
+
+func (resources) foreign() foreignFields { return foreignFields{unsupported: "claims"} }
+
+const deviceResources = "amd.com/gpu hugepages-1Gi hugepages-2Mi nvidia.com/gpu"
+
+type limits struct {
+	CPU    string `yaml:"cpu" doc:"Cores, such as 2 or 500m."`
+	Memory string `yaml:"memory" doc:"A size such as 512Mi."`
+}
+
+func (limits) foreign() foreignFields {
+	return foreignFields{ignored: "ephemeral-storage", unsupported: deviceResources}
+}
+
+type requests struct {
+	Memory string `yaml:"memory" doc:"The memory that placement reserves. Default: the limit."`
+}
+
+func (requests) foreign() foreignFields {
+	return foreignFields{ignored: "cpu ephemeral-storage", unsupported: deviceResources}
+}
+
+type probe struct {
+	HTTP             *httpAction   `yaml:"httpGet"`
+	TCP              *probeAddress `yaml:"tcpSocket"`
+	GRPC             *grpcAction   `yaml:"grpc"`
+	Exec             *execAction   `yaml:"exec"`
+	InitialDelay     seconds       `yaml:"initialDelaySeconds"`
+	Period           seconds       `yaml:"periodSeconds"`
+	Timeout          seconds       `yaml:"timeoutSeconds"`
+	SuccessThreshold int           `yaml:"successThreshold"`
+	FailureThreshold int           `yaml:"failureThreshold"`
+}
+
+func (probe) foreign() foreignFields { return foreignFields{ignored: "terminationGracePeriodSeconds"} }
+
+type probeAddress struct {
+	Host string `yaml:"host" enum:"127.0.0.1 localhost"`
+	Port string `yaml:"port" doc:"If set, it must be the serving port."`
+}
+
+type httpAction struct {
+	Path    string       `yaml:"path"`
+	Scheme  string       `yaml:"scheme" enum:"HTTP"`
+	Headers []httpHeader `yaml:"httpHeaders"`
+	probeAddress
+}
+
+type httpHeader struct {
+	Name  string `yaml:"name" required:"true"`
+	Value string `yaml:"value"`
+}
+
+type grpcAction struct {
+	Service string `yaml:"service"`
+	probeAddress
+}
+
+type execAction struct {
+	Command []string `yaml:"command" required:"true"`
+}
+
+type podSecurity struct {
+	RunAsUser    *int           `yaml:"runAsUser"`
+	RunAsGroup   *int           `yaml:"runAsGroup"`
+	RunAsNonRoot *bool          `yaml:"runAsNonRoot"`
+	Seccomp      seccompProfile `yaml:"seccompProfile"`
+}
+
+func (podSecurity) foreign() foreignFields {
+	return foreignFields{
+		ignored:     "fsGroup fsGroupChangePolicy supplementalGroups windowsOptions",
+		unsupported: "appArmorProfile seLinuxChangePolicy seLinuxOptions supplementalGroupsPolicy sysctls",
+	}
+}
+
+type containerSecurity struct {
+	podSecurity
+	ReadOnlyRoot    bool         `yaml:"readOnlyRootFilesystem"`
+	AllowEscalation bool         `yaml:"allowPrivilegeEscalation" doc:"Containers can never gain privileges."`
+	Capabilities    capabilities `yaml:"capabilities"`
+}
+
+func (containerSecurity) foreign() foreignFields {
+	return foreignFields{ignored: "procMount windowsOptions", unsupported: "appArmorProfile privileged seLinuxOptions"}
+}
+
+type seccompProfile struct {
+	Type string `yaml:"type" enum:"RuntimeDefault"`
+}
+
+func (seccompProfile) foreign() foreignFields { return foreignFields{unsupported: "localhostProfile"} }
+
+type capabilities struct {
+	Drop []string `yaml:"drop"`
+}
+
+func (capabilities) foreign() foreignFields { return foreignFields{ignored: "add"} }
+
+type fairleadSpec struct {
+	Source       string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
+	Artifact     string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
+	Instances    int           `yaml:"instances" doc:"Overrides min-scale. If both are omitted, the current count is kept."`
+	HostNames    []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost."`
+	Protocol     string        `yaml:"protocol" enum:"http http2 grpc tcp"`
+	User         string        `yaml:"user" doc:"The user that runs the instances."`
+	MaxProcesses int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
+	Drain        time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
+	ReadyTimeout time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
+	RequestGroup string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
+	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
+	Idempotent   bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
+}
+
+// dataDocument is a Kubernetes Secret or ConfigMap.
+type dataDocument struct {
+	Metadata   objectMeta        `yaml:"metadata" required:"true"`
+	Data       map[string]string `yaml:"data"` // base64 in a Secret, text in a ConfigMap
+	StringData map[string]string `yaml:"stringData"`
+	BinaryData map[string]string `yaml:"binaryData"`
+}
+
+func (dataDocument) foreign() foreignFields {
+	return foreignFields{descriptive: "apiVersion kind type", ignored: "immutable"}
+}
+
+// seconds is a duration that is written as a number.
+type seconds float64
+
+func (s seconds) duration() time.Duration { return time.Duration(math.Round(float64(s) * 1e9)) }
+
+func toSeconds(d time.Duration) seconds { return seconds(float64(d) / 1e9) }

@@ -1,0 +1,237 @@
+package manifest
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+const (
+	autoscaling = "autoscaling.knative.dev/"
+	networking  = "networking.knative.dev/"
+	serving     = "serving.knative.dev/"
+	cloudRun    = "run.googleapis.com/"
+
+	visibilityLabel = networking + "visibility"
+	clusterLocal    = "cluster-local"
+)
+
+// A keyRule applies a label or annotation, and reports whether to store it. Those that restrict
+// visibility are not stored, since `deploy --visibility` could then contradict them.
+type keyRule func(c converter, at, value string) (store bool)
+
+// keyRules covers the labels and annotations of Knative and Cloud Run. A rule applies wherever its
+// key appears, so that a misplaced restriction still holds.
+var keyRules = []struct {
+	prefix, names string
+	apply         keyRule
+}{
+	{networking, "visibility", restricts(clusterLocal, "external public")},
+	{serving, "visibility", restricts(clusterLocal, "external public")},
+	{cloudRun, "ingress", restricts("internal internal-and-cloud-load-balancing", "all")},
+	{cloudRun, "default-url-disabled", restricts("true", "false")},
+	{"serving.knative.openshift.io/", "disableRoute", restricts("true", "false")},
+
+	{cloudRun, "iap-enabled", refusesExcept("false", noAuthentication)},
+	{cloudRun, "invoker-iam-disabled allow-unauthenticated", refusesExcept("true", noAuthentication)},
+	{cloudRun, "binary-authorization", refusesExcept("", "Fairlead does not verify image signatures")},
+	{cloudRun, "encryption-key", refusesExcept("", "Fairlead does not encrypt images")},
+	{cloudRun, "base-images sources", refusesExcept("", "Fairlead needs a complete image")},
+	{networking, "http-protocol httpOption", refusesExcept("enabled", "redirects are set for a whole gateway, with --https-redirect")},
+
+	{autoscaling, "min-scale minScale", converter.minScale},
+	{cloudRun, "minScale", converter.minScale},
+	{cloudRun, "manualInstanceCount", converter.manualScale},
+	{serving, "progress-deadline", converter.progressDeadline},
+
+	{autoscaling, "activation-scale class initial-scale max-scale maxScale metric metric-aggregation-algorithm " +
+		"panic-threshold-percentage panic-window-percentage scale-down-delay target target-burst-capacity " +
+		"scale-to-zero-pod-retention-period target-utilization-percentage window", ignores(": there is no autoscaling")},
+	{cloudRun, "maxScale scalingMode", ignores(": there is no autoscaling")},
+	{cloudRun, "cloudsql-instances", ignores(": there are no /cloudsql sockets, so connect to the database over TCP")},
+	{cloudRun, "network-interfaces vpc-access-connector vpc-access-egress", ignores(": instances use their host's network")},
+	{cloudRun, "secrets", ignores(": create each secret under its alias")},
+	{cloudRun, "binary-authorization-breakglass container-dependencies cpu-throttling custom-audiences " +
+		"encryption-key-shutdown-hours execution-environment sessionAffinity startup-cpu-boost", ignores("")},
+	{networking, "certificate-class disable-auto-tls disable-external-domain-tls ingress-class", ignores("")},
+	{serving, "no-gc rollout-duration", ignores("")},
+
+	{cloudRun, "client-name client-version description launch-stage startupProbeType", stores},
+	{"client.knative.dev/", "nonce updateTimestamp user-image", stores},
+	{cloudRun, "ingress-status operation-id satisfiesPzs urls", discards},
+	{serving, "creator lastModifier", discards},
+	{"cloud.googleapis.com/", "location", discards},
+	{"kubectl.kubernetes.io/", "last-applied-configuration", discards}, // it repeats environment values
+}
+
+const noAuthentication = "gateways do not authenticate clients"
+
+var (
+	punctuation    = strings.NewReplacer("-", "", "_", "", ".", "")
+	googleRegistry = regexp.MustCompile(`(gcr\.io|pkg\.dev)/`)
+	platformKey    = regexp.MustCompile(`(^|\.)(knative\.dev|run\.googleapis\.com)/`)
+	// restrictiveKey matches the keys without a rule that appear to restrict access.
+	restrictiveKey = regexp.MustCompile(`(?i)(knative\.dev|run\.googleapis\.com)/.*` +
+		`(visib|ingress|internal|private|cluster-?local|auth|iam|iap|invoker|encrypt)` +
+		`|(ingress\.kubernetes|router\.openshift)\.io/(auth-|.*(white|allow|deny)list)` +
+		`|\.security\.(alpha|beta)\.kubernetes\.io/`)
+)
+
+// findRule returns the rule for key, or else the known key that it resembles, if any. Knative
+// accepts both minScale and min-scale, so case and punctuation are ignored.
+func findRule(key string) (rule keyRule, similar string) {
+	fold := punctuation.Replace
+	var known []string
+	for _, r := range keyRules {
+		for name := range strings.FieldsSeq(r.names) {
+			if strings.EqualFold(fold(r.prefix+name), fold(key)) {
+				return r.apply, ""
+			}
+			known = append(known, r.prefix+name)
+		}
+	}
+	return nil, closest(key, known)
+}
+
+// IsSetting reports whether a manifest would interpret a label with this key, and not just store it.
+func IsSetting(key string) bool {
+	rule, similar := findRule(key)
+	return rule != nil || similar != "" || restrictiveKey.MatchString(key)
+}
+
+func (c converter) metadata() {
+	outer, inner := c.doc.Metadata, c.doc.Spec.Template.Metadata
+	c.out.Labels, c.out.Annotations = c.labelsAndAnnotations("metadata", outer)
+	c.t.Metadata.Labels, c.t.Metadata.Annotations = c.labelsAndAnnotations("spec.template.metadata", inner)
+	c.t.Metadata.Name = inner.Name
+	if outer.Namespace != "" {
+		c.out.Labels[namespaceLabel] = outer.Namespace
+		c.check("metadata.namespace", naming.CheckLabels(map[string]string{namespaceLabel: outer.Namespace}))
+	}
+	if inner.Namespace != "" && inner.Namespace != outer.Namespace {
+		c.add(NoEffect, "spec.template.metadata.namespace", "has no effect")
+	}
+	if c.isCloudRun() && !c.out.ClusterLocal && outer.Annotations[cloudRun+"invoker-iam-disabled"] != "true" {
+		c.add(Unauthenticated, "metadata", "Cloud Run requires IAM credentials by default, but here the service is open to "+
+			"anyone who can reach a gateway; to keep it private, add the annotation %singress: internal", cloudRun)
+	}
+}
+
+// isCloudRun guesses whether the manifest was written for Cloud Run, which uses Knative's apiVersion.
+func (c converter) isCloudRun() bool {
+	for path := range c.lines {
+		if strings.Contains(path, ".googleapis.com/") {
+			return c.isKnative()
+		}
+	}
+	return c.isKnative() && googleRegistry.MatchString(c.container.Image) && c.lines[podPath+".serviceAccountName"] != 0
+}
+
+func (c converter) labelsAndAnnotations(at string, m objectMeta) (labels, annotations map[string]string) {
+	labels, annotations = c.applyKeys(at+".labels", m.Labels), c.applyKeys(at+".annotations", m.Annotations)
+	c.check(at+".labels", naming.CheckLabels(labels))
+	c.check(at+".annotations", naming.CheckAnnotations(annotations))
+	return labels, annotations
+}
+
+// applyKeys applies labels or annotations, and returns those to store.
+func (c converter) applyKeys(parent string, in map[string]string) map[string]string {
+	stored := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(in)) {
+		at := elementPath(parent, key)
+		switch rule, similar := findRule(key); {
+		case rule != nil:
+			if !rule(c, at, in[key]) {
+				continue
+			}
+		case similar != "":
+			c.add(UnknownField, at, "unknown key; did you mean %s?", similar)
+		case restrictiveKey.MatchString(key) || in[key] == clusterLocal && platformKey.MatchString(key):
+			c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
+				"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
+		case platformKey.MatchString(key):
+			c.add(NoEffect, at, "is not a known setting, and has no effect")
+		case hasWord("sidecar.istio.io/inject linkerd.io/inject dapr.io/enabled", key) && hasWord("true enabled", in[key]):
+			c.add(NoEffect, at, "has no effect: no sidecar is added, and no mesh policy applies")
+		}
+		stored[key] = in[key]
+	}
+	return stored
+}
+
+func stores(converter, string, string) bool   { return true }
+func discards(converter, string, string) bool { return false }
+
+func ignores(explanation string) keyRule {
+	return func(c converter, at, _ string) bool {
+		c.add(NoEffect, at, "has no effect%s", explanation)
+		return true
+	}
+}
+
+// restricts returns a rule under which the private values make the service cluster-local.
+func restricts(private, public string) keyRule {
+	return func(c converter, at, value string) bool {
+		switch value = strings.ToLower(value); {
+		case hasWord(private, value):
+			if c.out.ClusterLocal = true; value != clusterLocal {
+				c.add(Differs, at, "the service is cluster-local: gateways serve it only on --internal-listen")
+			}
+		case value != "" && !hasWord(public, value):
+			c.add(Unsupported, at, "%q is not supported; use %s", value, strings.ReplaceAll(private+" "+public, " ", " or "))
+		}
+		return false
+	}
+}
+
+func refusesExcept(harmless, cause string) keyRule {
+	return func(c converter, at, value string) bool {
+		if value != "" && !strings.EqualFold(value, harmless) {
+			c.add(Unsupported, at, "is not supported: %s; remove it if the service is safe without it", cause)
+		}
+		return true
+	}
+}
+
+func (c converter) minScale(at, value string) bool {
+	switch n := c.requireInstances(at, value); {
+	case c.doc.Fairlead.Instances != 0:
+		c.add(NoEffect, at, "has no effect: fairlead.instances overrides it")
+	case n == 0:
+		c.add(NoEffect, at, "has no effect: services do not scale to zero")
+	default:
+		c.add(Differs, at, "there is no autoscaling, so the instance count is fixed at %d", n)
+	}
+	return true
+}
+
+func (c converter) manualScale(at, value string) bool {
+	if c.requireInstances(at, value) == 0 {
+		c.add(Unsupported, at, "a service cannot be disabled; it needs at least one instance")
+	}
+	return true
+}
+
+// requireInstances raises the instance count to the number in value, which it returns.
+func (c converter) requireInstances(at, value string) int {
+	n, err := strconv.Atoi(value)
+	if err != nil || n < 0 || n > service.MaxInstances {
+		c.add(Invalid, at, "must be a whole number from 0 to %d", service.MaxInstances)
+	}
+	c.out.Instances = max(c.out.Instances, n)
+	return n
+}
+
+func (c converter) progressDeadline(at, value string) bool {
+	var err error
+	if c.t.ReadyTimeout, err = time.ParseDuration(value); err != nil {
+		c.add(Invalid, at, "must be %s", describeType(durationType))
+	}
+	return false
+}

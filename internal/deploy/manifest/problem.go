@@ -1,0 +1,125 @@
+package manifest
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// Reason classifies a [Problem].
+type Reason string
+
+// Reasons for refusing a manifest.
+const (
+	Invalid      Reason = "Invalid"      // malformed YAML, or a missing or invalid value
+	UnknownField Reason = "UnknownField" // a field that neither Fairlead nor Knative defines
+	Unsupported  Reason = "Unsupported"  // a feature or restriction that Fairlead lacks
+)
+
+// Reasons for warnings.
+const (
+	NoEffect        Reason = "NoEffect"
+	Differs         Reason = "Differs"         // the field takes effect, but not quite as on its own platform
+	Unauthenticated Reason = "Unauthenticated" // Cloud Run may have required credentials
+)
+
+// Problem is an error or a warning about one field.
+type Problem struct {
+	Line    int    // zero if unknown
+	Path    string // such as "spec.traffic[0].tag"; empty for a whole document
+	Reason  Reason
+	Message string
+}
+
+// IsError reports whether the problem prevents the file from being applied.
+func (p Problem) IsError() bool {
+	return p.Reason == Invalid || p.Reason == UnknownField || p.Reason == Unsupported
+}
+
+// Describe formats the problem as "FILE:LINE: error: PATH: MESSAGE".
+func (p Problem) Describe(file string) string {
+	if p.Line > 0 {
+		file = fmt.Sprintf("%s:%d", file, p.Line)
+	}
+	severity := "warning"
+	if p.IsError() {
+		severity = "error"
+	}
+	return file + ": " + severity + ": " + strings.TrimPrefix(p.Path+": ", ": ") + p.Message
+}
+
+// report collects the problems of one document.
+type report struct {
+	lines    map[string]int // by path, for every field that the document sets
+	problems []Problem
+}
+
+// add records a problem at the line of path, or of its closest ancestor if the field is absent.
+func (r *report) add(reason Reason, path, format string, args ...any) {
+	at := path
+	for at != "" && r.lines[at] == 0 {
+		at = at[:max(strings.LastIndexAny(at, ".["), 0)]
+	}
+	r.problems = append(r.problems, Problem{r.lines[at], path, reason, fmt.Sprintf(format, args...)})
+}
+
+// check records err, if any, with its hint.
+func (r *report) check(path string, err error) {
+	if input, ok := errors.AsType[*naming.InputError](err); ok && input.Hint != "" {
+		r.add(Invalid, path, "%v; %s", err, input.Hint)
+	} else if err != nil {
+		r.add(Invalid, path, "%v", err)
+	}
+}
+
+func (r *report) failed() bool { return slices.ContainsFunc(r.problems, Problem.IsError) }
+
+// exactlyOne reports whether exactly one of the named alternatives is set, and records an error if not.
+func (r *report) exactlyOne(path, names string, set ...bool) bool {
+	first := slices.Index(set, true)
+	ok := first >= 0 && !slices.Contains(set[first+1:], true)
+	if !ok {
+		r.add(Invalid, path, "set exactly one of %s", names)
+	}
+	return ok
+}
+
+func fieldPath(parent, name string) string { return strings.TrimPrefix(parent+"."+name, ".") }
+
+func elementPath(parent string, key any) string { return fmt.Sprintf("%s[%v]", parent, key) }
+
+// closest returns the candidate of which word is probably a misspelling, or "".
+func closest(word string, candidates []string) (best string) {
+	limit := min(2, len(word)/2)
+	for _, c := range candidates {
+		if len(word) > len(c)+limit || len(c) > len(word)+limit {
+			continue
+		}
+		if d := editDistance(strings.ToLower(word), strings.ToLower(c)); d <= limit {
+			best, limit = c, d-1
+		}
+	}
+	return best
+}
+
+// editDistance returns the Levenshtein distance between a and b, in bytes.
+func editDistance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0]++
+		for j := range len(b) {
+			if a[i] != b[j] {
+				diagonal++
+			}
+			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
+		}
+	}
+	return row[len(b)]
+}

@@ -1,0 +1,95 @@
+package manifest
+
+import (
+	"encoding/json"
+	"math"
+	"reflect"
+	"strings"
+)
+
+type schema = map[string]any
+
+// Schema returns the JSON Schema of a Service document. It covers the names and types of fields;
+// [Parse] also checks their values and how they combine.
+func Schema() ([]byte, error) {
+	definitions := schema{}
+	root := objectSchema(reflect.TypeFor[serviceDocument](), definitions)
+	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
+	root["title"] = "Fairlead service manifest"
+	text, err := json.MarshalIndent(root, "", "  ")
+	return append(text, '\n'), err
+}
+
+// orNull lists JSON types together with null, which stands for an omitted field.
+func orNull(types ...string) []string { return append(types, "null") }
+
+// typeSchema returns the schema of t. It adds named types to definitions, and refers to them.
+func typeSchema(t reflect.Type, definitions schema) schema {
+	define := func(name string, s schema) schema {
+		definitions[name] = s
+		return schema{"$ref": "#/$defs/" + name}
+	}
+	if t == durationType {
+		return define("duration", schema{"type": orNull("string"), "pattern": `^(0|([0-9.]+([nuµm]?s|m|h))+)$`})
+	}
+	switch t.Kind() {
+	case reflect.Pointer:
+		return typeSchema(t.Elem(), definitions)
+	case reflect.Struct:
+		return define(t.Name(), objectSchema(t, definitions))
+	case reflect.Map:
+		return schema{"type": orNull("object"), "additionalProperties": typeSchema(t.Elem(), definitions)}
+	case reflect.Slice:
+		return schema{"type": orNull("array"), "items": typeSchema(t.Elem(), definitions)}
+	case reflect.Int:
+		return define("count", schema{"type": orNull("integer"), "minimum": 0, "maximum": math.MaxInt32})
+	case reflect.Float64:
+		return define("seconds", schema{"type": orNull("number"), "minimum": 0, "maximum": math.MaxInt32})
+	case reflect.Bool:
+		return define("flag", schema{"type": orNull("boolean")})
+	}
+	return define("text", schema{"type": orNull("string", "number", "boolean")})
+}
+
+func objectSchema(t reflect.Type, definitions schema) schema {
+	properties, required := schema{}, []string{}
+	for _, f := range fieldsOf(t) {
+		name, s := f.Tag.Get("yaml"), typeSchema(f.Type, definitions)
+		properties[name] = s
+		if doc := f.Tag.Get("doc"); doc != "" {
+			s["description"] = doc
+		}
+		if f.Tag.Get("enum") != "" {
+			s["enum"] = enumValues(f)
+		}
+		if f.Tag.Get("required") != "" {
+			required, s["not"] = append(required, name), schema{"type": "null"}
+		}
+	}
+	addForeign := func(names, class string, s schema) {
+		definitions[class] = s
+		for name := range strings.FieldsSeq(names) {
+			properties[name] = schema{"$ref": "#/$defs/" + class}
+		}
+	}
+	foreign := foreignFieldsOf(t)
+	addForeign(foreign.descriptive, "descriptive", schema{"description": "Accepted, but not stored."})
+	addForeign(foreign.ignored, "ignored", schema{"description": "Has no effect, and causes a warning."})
+	addForeign(foreign.unsupported, "unsupported",
+		schema{"description": "Not supported.", "enum": []any{nil, false, "", []any{}, schema{}}})
+	return schema{"type": orNull("object"), "properties": properties, "required": required, "additionalProperties": false}
+}
+
+func enumValues(f reflect.StructField) (values []any) {
+	for word := range strings.FieldsSeq(f.Tag.Get("enum")) {
+		if f.Type.Kind() == reflect.String {
+			values = append(values, word)
+		} else {
+			values = append(values, json.RawMessage(word))
+		}
+	}
+	if f.Tag.Get("required") == "" {
+		values = append(values, "", nil)
+	}
+	return values
+}

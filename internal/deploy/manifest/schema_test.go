@@ -1,0 +1,62 @@
+package manifest
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"reflect"
+	"testing"
+
+	"github.com/google/jsonschema-go/jsonschema"
+	"go.yaml.in/yaml/v3"
+)
+
+const schemaFile = "../../../docs/reference/service.schema.json"
+
+func TestSchema_IsCurrent(t *testing.T) {
+	if want, err := Schema(); err != nil || !bytes.Equal(readFile(t, schemaFile), want) {
+		t.Errorf("run `fairlead schema > docs/reference/service.schema.json` (error: %v)", err)
+	}
+}
+
+// TestSchema_AgreesWithDecoder gives each field of a manifest values of several types in turn.
+func TestSchema_AgreesWithDecoder(t *testing.T) {
+	var s jsonschema.Schema
+	var document any
+	err := errors.Join(json.Unmarshal(readFile(t, schemaFile), &s), yaml.Unmarshal(readFile(t, "testdata/cloud-run.yaml"), &document))
+	if err != nil {
+		t.Fatal(err)
+	}
+	resolved, err := s.Resolve(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mutateFields(document, func(field string, value any) {
+		var n yaml.Node
+		if err := n.Encode(document); err != nil {
+			t.Fatal(err)
+		}
+		r := report{lines: map[string]int{}}
+		r.decode("", &n, reflect.ValueOf(&serviceDocument{}).Elem())
+		if err := resolved.Validate(document); (err != nil) != r.failed() {
+			t.Errorf("%s: %v: the schema reports %v, and the decoder %v", field, value, err, r.problems)
+		}
+	})
+}
+
+func mutateFields(tree any, check func(field string, value any)) {
+	switch tree := tree.(type) {
+	case []any:
+		for _, item := range tree {
+			mutateFields(item, check)
+		}
+	case map[string]any:
+		for field, original := range tree {
+			for _, tree[field] = range []any{nil, "text", 1.5, map[string]any{"unknown": 1}} {
+				check(field, tree[field])
+			}
+			tree[field] = original
+			mutateFields(original, check)
+		}
+	}
+}

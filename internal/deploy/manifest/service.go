@@ -1,0 +1,105 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const (
+	namespaceLabel   = "fairlead.dev/namespace"
+	defaultNamespace = "default"
+)
+
+// Service is the state that a manifest requests. If its Instances or Traffic are unset, the service
+// keeps the current values.
+type Service struct {
+	Name string
+	service.Settings
+	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
+	SourceDir, Executable string
+
+	template service.Template
+}
+
+// Template returns the revision template, given the digest of SourceDir or Executable, if any.
+func (s Service) Template(digest string) service.Template {
+	t := s.template
+	t.Command, t.Env = slices.Clone(t.Command), maps.Clone(t.Env)
+	switch {
+	case s.SourceDir != "":
+		t.Source = digest
+	case s.Executable != "":
+		t.Command[0], t.Artifact = filepath.Base(s.Executable), digest
+	}
+	return t
+}
+
+// Request returns the request that applies s over the deployed service, which is nil if there is
+// none. digest is as for [Service.Template]. force asks for a new revision. Request fails if the
+// deployed service is in another namespace, lacks a variable whose value s has [Redacted], or has
+// different settings under the same revision name.
+func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string, force bool) (*fairleadv1.DeployRequest, error) {
+	t := s.Template(digest)
+	current := deployed.GetService()
+	if current.GetDeleted() {
+		current = nil
+	}
+	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(t.Env, current)); err != nil {
+		return nil, err
+	}
+	base := servicepb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
+	if err := base.CheckAliasReuse(t, force); err != nil {
+		return nil, err
+	}
+	// As in Knative, an unchanged template keeps its image even if the tag has moved.
+	if t.Equivalent(base) && !force {
+		t = base
+	} else if pending := servicepb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
+		t.Secrets = pending.Secrets // keeps their order
+	}
+	req := &fairleadv1.DeployRequest{
+		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
+		Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
+		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
+	}
+	for _, t := range s.Traffic {
+		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{
+			Revision: t.Revision, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag,
+		})
+	}
+	return req, nil
+}
+
+func (s Service) checkNamespace(current *fairleadv1.Service) error {
+	have := cmp.Or(current.GetLabels()[namespaceLabel], defaultNamespace)
+	want := cmp.Or(s.Labels[namespaceLabel], defaultNamespace)
+	if current == nil || have == want {
+		return nil
+	}
+	hint := fmt.Sprintf("choose another name, or move the existing service: fairlead deploy %s --label %s=%s",
+		s.Name, namespaceLabel, want)
+	return errcode.New(errcode.Exists, hint, "the name is taken by a service in namespace %s", have)
+}
+
+func restoreRedacted(env map[string]string, current *fairleadv1.Service) error {
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		if env[name] != Redacted {
+			continue
+		}
+		var ok bool
+		if env[name], ok = current.GetTemplate().GetEnv()[name]; !ok {
+			return errcode.New(errcode.Invalid, "fill in the value, or export the manifest with --show-env",
+				"the value of %s is hidden, and there is no deployed value to keep", name)
+		}
+	}
+	return nil
+}
