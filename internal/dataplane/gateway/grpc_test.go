@@ -174,6 +174,26 @@ func TestGRPC_InterruptedStreamFreesCredit(t *testing.T) {
 	}
 }
 
+func TestGRPC_DrainWaitsForStream(t *testing.T) {
+	r := newFixture(t, func(c *gateway.Config) { c.Drain = time.Hour })
+	r.serveGRPC(echoMessages)
+	s := r.call(t.Context(), "hello.localhost", bidirectional)
+	if err := ping(s); err != nil {
+		t.Fatal(err)
+	}
+	go r.stop()
+	until(t, "the listener closes", func() bool {
+		c, err := net.Dial("tcp", r.g.PublicAddr().String())
+		return err != nil || c.Close() != nil
+	})
+	s.SendMsg(wrapperspb.String("last"))
+	s.CloseSend()
+	if got, err := receiveAll(s); err != io.EOF || len(got) != 1 {
+		t.Errorf("received %q, %v", got, err)
+	}
+	r.stop()
+}
+
 func TestGRPC_StreamMayBeIdle(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = limit })
