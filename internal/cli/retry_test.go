@@ -34,7 +34,7 @@ func failedRelease(t *testing.T) func(line string, code int, want ...string) str
 func TestDeploy_InheritsFromTheLastSuccessfulDeploy(t *testing.T) {
 	run := failedRelease(t)
 	run("deploy hello --env V=9 --no-wait", ExitOK)
-	out := run("get hello -o yaml", ExitOK, "good", "V:", "instances: 2")
+	out := run("get hello -o yaml", ExitOK, "good", "name: V", "instances: 2")
 	if strings.Contains(out, "broken") {
 		t.Errorf("the deploy inherited from the failed release:\n%s", out)
 	}
