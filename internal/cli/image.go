@@ -1,34 +1,15 @@
 package cli
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type registryFlag struct {
 	InsecureRegistry []string `name:"insecure-registry" placeholder:"HOST[:PORT]" help:"Allow plain HTTP to these image registries. Loopback addresses are always allowed."`
-}
-
-type imageCacheFlag struct {
-	ImageCacheSize byteSize `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. Default: ${default}."`
-}
-
-// byteSize is a flag value such as 512Mi.
-type byteSize int64
-
-// UnmarshalText implements [encoding.TextUnmarshaler].
-func (s *byteSize) UnmarshalText(text []byte) error {
-	n, err := manifest.ParseMemory(string(text))
-	if err != nil || n == 0 {
-		return fmt.Errorf("invalid size %q: use a positive size such as 512Mi or 20G", text)
-	}
-	*s = byteSize(n)
-	return nil
 }
 
 type secretSetRegistryCmd struct {

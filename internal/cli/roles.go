@@ -89,7 +89,6 @@ type upCmd struct {
 	minReadyFlag
 	artifactsFlag
 	registryFlag
-	imageCacheFlag
 	secretKeyFlags
 	reconnectFlag
 	regionFlag
@@ -111,7 +110,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Listeners: options.Listeners(cmd.listenerFlags),
 		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
-		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, ImageCacheBytes: int64(cmd.ImageCacheSize), Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
+		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
 
@@ -175,7 +174,6 @@ func (cmd *gatewayCmd) Run(c *invocation) error {
 
 type hostCmd struct {
 	registryFlag
-	imageCacheFlag
 	instanceFlags
 	joinFlags
 	Zone          string        `name:"zone" default:"default" help:"Zone of the host."`
@@ -189,7 +187,7 @@ type hostCmd struct {
 func (cmd *hostCmd) Run(c *invocation) error {
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
-		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, ImageCacheBytes: int64(cmd.ImageCacheSize),
+		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
 		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry,
 	})
 }

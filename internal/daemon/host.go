@@ -31,15 +31,11 @@ type hostRole struct {
 type hostConfig struct {
 	enroll.Config
 	options.Instances
-	zone          string
-	images        host.ImageConfig
-	advertise     netip.Addr    // address at which gateways reach the instances
-	keepInstances bool          // leave instances running on shutdown
-	drainTimeout  time.Duration // how long shutdown waits for instances to move
-}
-
-func imageConfig(insecureRegistries []string, cacheBytes int64) host.ImageConfig {
-	return host.ImageConfig{Registry: image.Client{Insecure: insecureRegistries}, CacheBytes: cacheBytes}
+	zone               string
+	insecureRegistries []string
+	advertise          netip.Addr    // address at which gateways reach the instances
+	keepInstances      bool          // leave instances running on shutdown
+	drainTimeout       time.Duration // how long shutdown waits for instances to move
 }
 
 func openHost(p *process, cfg hostConfig) (*hostRole, error) {
@@ -51,7 +47,8 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	}
 	h.host, err = host.New(host.Config{
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: controlDialOptions(h.keys, cfg.Servers),
-		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers, Images: cfg.images,
+		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
+		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries}, CacheBytes: cfg.ImageCacheBytes},
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes,
 		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last),
 		DialGateway: func(name string) []grpc.DialOption {
@@ -100,7 +97,7 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 		return err
 	}
 	h, err := openHost(p, hostConfig{
-		Config: joinConfig(identity.Host, o.Join), images: imageConfig(o.InsecureRegistries, o.ImageCacheBytes), Instances: o.Instances,
+		Config: joinConfig(identity.Host, o.Join), insecureRegistries: o.InsecureRegistries, Instances: o.Instances,
 		zone: o.Zone, advertise: advertise, keepInstances: o.KeepInstances, drainTimeout: o.DrainTimeout,
 	})
 	if err != nil {

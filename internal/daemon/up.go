@@ -148,9 +148,9 @@ func (lc *localCluster) open() error {
 	}
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, hostConfig{
-			images:    imageConfig(lc.opts.InsecureRegistries, lc.opts.ImageCacheBytes),
-			Instances: lc.opts.Instances,
-			Config:    member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+			insecureRegistries: lc.opts.InsecureRegistries,
+			Instances:          lc.opts.Instances,
+			Config:             member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err

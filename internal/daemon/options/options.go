@@ -61,9 +61,10 @@ type ControlPlane struct {
 
 // Instances contains the options shared by `fairlead up` and `fairlead host`.
 type Instances struct {
-	UIDs        Range // user IDs to give to services; if zero, they run as the host's user
-	Ports       Range // zero selects the default
-	MemoryBytes int64 // the total that instances may reserve; zero means all of the machine's memory
+	UIDs            Range // user IDs to give to services; if zero, they run as the host's user
+	Ports           Range // zero selects the default
+	MemoryBytes     int64 // the total that instances may reserve; zero means all of the machine's memory
+	ImageCacheBytes int64 // disk space for container images; zero means 10 GiB
 }
 
 // Range is an inclusive range of IDs or ports.
@@ -77,7 +78,6 @@ type Up struct {
 	ControlPlane
 	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
 	Zones                         []string // one host per zone; empty means a single host
-	ImageCacheBytes               int64    // zero means 10 GiB
 	KeepInstances                 bool
 	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
 	Proxy                         Proxy
@@ -122,7 +122,6 @@ type Host struct {
 	DrainTimeout time.Duration
 	// InsecureRegistries lists the image registries that may use plain HTTP.
 	InsecureRegistries []string
-	ImageCacheBytes    int64 // zero means 10 GiB
 }
 
 // Prober configures `fairlead prober`.

@@ -114,6 +114,10 @@ func (b *bundle) setUser() error {
 	case b.RunAsNonRoot && u.UID == 0:
 		return errcode.New(errcode.Invalid, "", "runAsNonRoot is set, but the container would run as root; set a user")
 	case !b.IDs.SingleID():
+		if !b.IDs.Contains(int(u.UID), int(u.GID)) {
+			return errcode.New(errcode.Invalid, "", "user %d:%d is beyond the host's subordinate IDs; "+
+				"choose lower IDs, or extend /etc/subuid and /etc/subgid", u.UID, u.GID)
+		}
 		b.Spec.Process.User = u
 	case u.UID != 0:
 		fmt.Fprintf(os.Stderr, "fairlead: the host's user has no subordinate IDs, so the container runs as "+

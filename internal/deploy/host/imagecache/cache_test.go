@@ -21,6 +21,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-containerregistry/pkg/v1/random"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -134,6 +136,15 @@ func TestGet_SlowDownloadOutlivesCallerAndBlocksNothing(t *testing.T) {
 	f.trimTo(0)
 	resume <- struct{}{}
 	f.get(slow, nil)
+}
+
+func TestGet_DecompressesLayers(t *testing.T) {
+	f := newFixture(t)
+	gzipped, err := random.Image(1024, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.wantEntries(f.get(f.registry.Push(t, "app:1", gzipped), nil).Layers[0], 1)
 }
 
 func TestGet_RejectsCorruptDownload(t *testing.T) {

@@ -140,7 +140,7 @@ func (c *Cache) extract(layer v1.Layer, dir string, abort func()) (layerInfo, er
 		return layerInfo{}, errcode.Wrap(errcode.Unavailable, "", err)
 	}
 	defer body.Close()
-	req := unpackRequest{Dir: dir, SingleID: c.cfg.IDs.SingleID(), UserXattr: c.cfg.IDs.UserXattr()}
+	req := unpackRequest{Dir: dir, IDs: c.cfg.IDs, UserXattr: c.cfg.IDs.UserXattr()}
 	return unpack.Call(c.ctx, c.cfg.IDs, req, userns.Stdio{In: layerReader{body, timer}})
 }
 

@@ -24,8 +24,8 @@ const (
 
 type unpackRequest struct {
 	Dir       string
-	SingleID  bool // all files belong to root
-	UserXattr bool // see [userns.Mapping.UserXattr]
+	IDs       userns.Mapping // files with other owners go to root
+	UserXattr bool           // see [userns.Mapping.UserXattr]
 }
 
 // layerInfo describes an unpacked layer.
@@ -63,7 +63,7 @@ func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err erro
 			return info, errcode.New(errcode.Invalid, "", "entry %q points outside the image", hdr.Name)
 		case hdr.Typeflag == tar.TypeChar || hdr.Typeflag == tar.TypeBlock || hdr.Typeflag == tar.TypeXGlobalHeader:
 			continue // runc provides /dev
-		case req.SingleID:
+		case !req.IDs.Contains(hdr.Uid, hdr.Gid):
 			hdr.Uid, hdr.Gid = 0, 0
 		}
 		info.Bytes += (hdr.Size/blockSize + 1) * blockSize

@@ -44,6 +44,11 @@ var Detect = sync.OnceValue(func() Mapping {
 // SingleID reports whether containers have only user 0 and group 0.
 func (m Mapping) SingleID() bool { return m.Rootless && m.UIDs.Count == 0 }
 
+// Contains reports whether containers can use the given user and group IDs.
+func (m Mapping) Contains(uid, gid int) bool {
+	return !m.Rootless || int64(uid) <= m.UIDs.Count && int64(gid) <= m.GIDs.Count
+}
+
 // UserXattr reports whether overlayfs needs its userxattr option, as it does in any user namespace.
 func (m Mapping) UserXattr() bool { return m.Rootless || mobyuserns.RunningInUserNS() }
 

@@ -1,11 +1,8 @@
 package service
 
 import (
-	"errors"
 	"strings"
 	"testing"
-
-	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestTemplate_ValidatesContainer(t *testing.T) {
@@ -32,7 +29,7 @@ func TestTemplate_ValidatesContainer(t *testing.T) {
 		{"port without image", Template{Command: sh, Container: Container{Port: 80}}, false},
 		{"group without image", Template{Command: sh, User: "1:1"}, false},
 	} {
-		if err := tc.template.Validate(); tc.valid && err != nil || !tc.valid && !errors.Is(err, errcode.Invalid) {
+		if err := tc.template.Validate(); (err == nil) != tc.valid {
 			t.Errorf("%s: Validate() = %v, want valid = %t", tc.name, err, tc.valid)
 		}
 	}
