@@ -2,8 +2,10 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := build
 TOOL := go tool -modfile=tools/go.mod
-# Packages in bench/ to lint. ./caddy is omitted to avoid compiling Caddy.
-BENCH_PKGS := . ./backend ./relay ./reverseproxy
+# Packages in bench/ to lint. ./fanout is omitted to avoid compiling Envoy's API.
+BENCH_PKGS := . ./backend ./grpcbackend
+# scripts/deps.sh installs programs in these directories.
+export PATH := $(PATH):/usr/sbin:/sbin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/fairlead-dev/bin
 export GOFLAGS := -buildvcs=false
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 
