@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -18,9 +17,9 @@ type cluster struct {
 	api, gateway, ops, hostListen string // listen addresses; ops serves metrics and readiness
 }
 
-// startCluster builds Fairlead, starts a new cluster and waits until its gateway responds.
-func (b *bench) startCluster(ctx context.Context) (*cluster, error) {
-	program, err := b.build(ctx, "..", "./cmd/fairlead")
+// startCluster runs `fairlead up` with additional flags and waits until its gateway responds.
+func (b *bench) startCluster(ctx context.Context, flags ...string) (*cluster, error) {
+	program, err := b.buildFairlead(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +31,11 @@ func (b *bench) startCluster(ctx context.Context) (*cluster, error) {
 	if p.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err
 	}
-	p.process, err = startProcess(p.env(), program, "up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--host-listen", p.hostListen)
+	args := []string{
+		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops,
+		"--host-listen", p.hostListen,
+	}
+	p.process, err = startProcess(p.env(), program, append(args, flags...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -78,34 +81,15 @@ func (c *cluster) deploy(ctx context.Context, backendPath string, variant int) (
 	return c.runCLI(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", variant), "--concurrency", "1024", "--", backendPath)
 }
 
-// instancePID returns the process ID of the live instance.
-func (c *cluster) instancePID(ctx context.Context) (int, error) {
-	out, err := c.runCLI(ctx, "status", "bench", "-o", "json")
-	if err != nil {
-		return 0, err
+// buildFairlead returns the absolute path of the binary under test, building it unless one was given.
+func (b *bench) buildFairlead(ctx context.Context) (string, error) {
+	if b.fairlead != "" {
+		return filepath.Abs(b.fairlead)
 	}
-	var s struct {
-		Instances []struct {
-			Pid   int
-			State string
-		}
-	}
-	if err := json.Unmarshal([]byte(out), &s); err != nil {
-		return 0, fmt.Errorf("cannot read the status: %w\n%s", err, out)
-	}
-	for _, i := range s.Instances {
-		if i.State == "live" {
-			return i.Pid, nil
-		}
-	}
-	return 0, fmt.Errorf("no instance is live:\n%s", out)
+	return b.build(ctx, "..", "./cmd/fairlead")
 }
 
-// buildBackend builds the backend server and returns its absolute path.
+// buildBackend builds the HTTP backend, statically linked, and returns its path.
 func (b *bench) buildBackend(ctx context.Context) (string, error) {
-	program, err := b.build(ctx, ".", "./backend")
-	if err != nil {
-		return "", err
-	}
-	return filepath.Abs(program)
+	return b.build(ctx, ".", "./backend", "-tags=netgo")
 }

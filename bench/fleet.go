@@ -32,7 +32,7 @@ func (b *bench) startFleet(ctx context.Context) (*fleet, error) {
 	if err != nil {
 		return nil, err
 	}
-	program, err := b.build(ctx, "..", "./cmd/fairlead")
+	program, err := b.buildFairlead(ctx)
 	if err != nil {
 		return nil, err
 	}

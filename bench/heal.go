@@ -68,7 +68,7 @@ func benchRouteRepair(ctx context.Context, b *bench) (*section, error) {
 			wrong += result.misrouted
 		}
 		slowest := slices.Max(elapsed)
-		t.addRow(d.name, formatMedianRange(elapsed, "%.0f ms"), "≤ "+formatMillis(maxRepairTime)+", one pass", map[bool]string{true: "yes", false: "**no**"}[slowest <= float64(maxRepairTime.Milliseconds())], fmt.Sprint(wrong))
+		t.addRow(d.name, formatMedianRange(elapsed, "%.0f ms"), "≤ "+formatMillis(maxRepairTime)+", one pass", formatMet(slowest <= millis(maxRepairTime)), fmt.Sprint(wrong))
 	}
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 		"A reconcile pass runs every %s and after each change, and is allowed %s. Each run kills the gateway or control plane, corrupts its route table and restarts it. Time is measured from the startup banner until both gateways serve the correct revision ten times in a row and the status agrees.", reconcileInterval, formatMillis(reconcileBudget))}}, nil

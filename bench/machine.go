@@ -45,45 +45,6 @@ func describeCommit() string {
 	return "commit " + strings.TrimSpace(string(out))
 }
 
-// ticksPerSecond is USER_HZ, the unit of CPU time in /proc.
-const ticksPerSecond = 100
-
-// processCPU returns the CPU time used by a process, in clock ticks of 10 ms.
-func processCPU(pid int) (int64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
-	}
-	// Skip the parenthesized command name, which may contain spaces.
-	f := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
-	user, err := strconv.ParseInt(f[11], 10, 64)
-	if err != nil {
-		return 0, err
-	}
-	system, err := strconv.ParseInt(f[12], 10, 64)
-	return user + system, err
-}
-
-// machineCPU returns the CPU time used by all processes, in clock ticks of 10 ms.
-func machineCPU() (int64, error) {
-	b, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return 0, err
-	}
-	first, _, _ := strings.Cut(string(b), "\n")
-	var sum int64
-	for i, f := range strings.Fields(first)[1:9] {
-		n, err := strconv.ParseInt(f, 10, 64)
-		if err != nil {
-			return 0, err
-		}
-		if i != 3 && i != 4 { // idle, iowait
-			sum += n
-		}
-	}
-	return sum, nil
-}
-
 // memoryKiB returns a memory field of /proc/PID/status.
 func memoryKiB(pid int, field string) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

@@ -1,10 +1,10 @@
 // Command bench measures Fairlead against its performance targets and comparable software. Absolute
 // numbers depend on the machine, so compare ratios within one run.
 //
-//	go run . [-quick] [-write] [NAME]
+//	make bench BENCH='[-quick] [-write] [NAME]...'
 //
-// It requires wrk and haproxy (see scripts/deps.sh) and builds everything else in a temporary
-// directory. With -write, it updates the measured sections of RESULTS.md.
+// It runs the load generators, peers and container tools from PATH (see scripts/deps.sh) and builds
+// everything else in a temporary directory. With -write, it updates the measured sections of RESULTS.md.
 package main
 
 import (
@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -26,8 +27,10 @@ type benchmark struct {
 }
 
 var benchmarks = []benchmark{
-	{"gateway", "gateway compared with Caddy, HAProxy and httputil.ReverseProxy", benchGateway},
+	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
+	{"image", "deploy time for a cached container image", benchImage},
+	{"density", "CPU and memory cost of many instances", benchDensity},
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
@@ -48,6 +51,11 @@ type bench struct {
 	quick          bool          // take fewer and shorter samples
 	runs           int           // repetitions of each measurement
 	sampleDuration time.Duration // length of each load run
+	fairlead       string        // path of the binary under test; empty to build it
+
+	// Settings of the gateway benchmark.
+	protocols, proxies []string
+	profileDir         string // empty to save no profiles
 }
 
 func main() {
@@ -64,8 +72,12 @@ func run(ctx context.Context) error {
 	b := &bench{}
 	quick := flag.Bool("quick", false, "take fewer and shorter samples")
 	write := flag.Bool("write", false, "replace the measured sections of RESULTS.md")
-	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 7, 3 with -quick)")
-	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample (default 3s, 1s with -quick)")
+	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 5, 3 with -quick)")
+	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample, in whole seconds (default 2s, 1s with -quick)")
+	flag.StringVar(&b.fairlead, "fairlead", "", "measure this `binary` instead of building one")
+	flag.StringVar(&b.profileDir, "profile", "", "gateway: save Fairlead's CPU profiles as `DIR`/PROTOCOL.pprof")
+	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc")
+	subsetFlag(&b.proxies, "proxies", "fairlead", "caddy", "traefik", "haproxy")
 	flag.Usage = usage
 	flag.Parse()
 	b.quick = *quick
@@ -84,15 +96,31 @@ func run(ctx context.Context) error {
 	return b.runAll(ctx, chosen, *write)
 }
 
+// subsetFlag defines a flag of the gateway benchmark that selects some of the choices, by default all.
+func subsetFlag(selected *[]string, name string, choices ...string) {
+	*selected = choices
+	help := "gateway: comma-separated `list` from " + strings.Join(choices, ",") + " (default all)"
+	flag.Func(name, help, func(list string) error {
+		*selected = strings.Split(list, ",")
+		for _, s := range *selected {
+			if !slices.Contains(choices, s) {
+				return fmt.Errorf("unknown name %q", s)
+			}
+		}
+		return nil
+	})
+}
+
 func (b *bench) setDefaults() {
 	if b.runs <= 0 {
-		b.runs = 7
+		b.runs = 5
 		if b.quick {
 			b.runs = 3
 		}
 	}
+	b.sampleDuration = b.sampleDuration.Round(time.Second)
 	if b.sampleDuration <= 0 {
-		b.sampleDuration = 3 * time.Second
+		b.sampleDuration = 2 * time.Second
 		if b.quick {
 			b.sampleDuration = time.Second
 		}
@@ -127,11 +155,11 @@ func (b *bench) runAll(ctx context.Context, chosen []benchmark, saveResults bool
 }
 
 func (b *bench) commandToReproduce(name string) string {
-	c := "go run . -write"
+	c := "-write"
 	if b.quick {
 		c += " -quick"
 	}
-	return fmt.Sprintf("%s -runs %d -sample %s %s", c, b.runs, b.sampleDuration, name)
+	return fmt.Sprintf("make bench BENCH='%s -runs %d -sample %s %s'", c, b.runs, b.sampleDuration, name)
 }
 
 func benchmarksByName(args []string) ([]benchmark, error) {

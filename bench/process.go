@@ -124,14 +124,27 @@ func freeAddresses(n int) ([]string, error) {
 	return all, nil
 }
 
+func portOf(address string) string { return address[strings.LastIndexByte(address, ':')+1:] }
+
+// sleep waits for d, or returns the context's error.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // build compiles a command in the given module directory and returns the binary's path.
-func (b *bench) build(ctx context.Context, module, command string) (string, error) {
+func (b *bench) build(ctx context.Context, module, command string, flags ...string) (string, error) {
 	to := filepath.Join(b.dir, filepath.Base(command))
 	if _, err := os.Stat(to); err == nil {
 		return to, nil
 	}
 	fmt.Printf("building %s\n", filepath.Base(command))
-	_, err := runCommand(ctx, module, "go", "build", "-o", to, command)
+	args := append([]string{"build", "-o", to}, flags...)
+	_, err := runCommand(ctx, module, "go", append(args, command)...)
 	return to, err
 }
 

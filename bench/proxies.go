@@ -1,126 +1,198 @@
 package main
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"os"
 	"path/filepath"
+	"text/template"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// hostName is the Host header of all benchmark requests.
-const hostName = "bench.localhost"
+// Every proxy routes these host names to the HTTP/1.1 backend and to the gRPC backend.
+const (
+	httpHost = "bench.localhost"
+	grpcHost = "grpc.localhost"
+)
+
+// peerArguments holds each peer's command-line arguments, up to the path of its configuration. The
+// configurations, in peers/, reuse backend connections, disable logging and use every CPU.
+var peerArguments = map[string][]string{
+	"caddy":   {"run", "--adapter", "caddyfile", "--config"},
+	"traefik": {"--configFile"},
+	"haproxy": {"-db", "-f"},
+}
+
+// peerConfig is the input of the templates in peers/.
+type peerConfig struct {
+	File                     string // path of the configuration itself
+	Certificate              string // path of the certificate and its key
+	HTTP, HTTPS              string // listen addresses
+	HTTPBackend, GRPCBackend string
+}
 
 // proxy is a running proxy under test.
 type proxy struct {
-	name    string
-	address string
-	process *process
-	stop    func()
+	*process
+	name        string
+	http, https string // listen addresses
+	ops         string // address of the profiler; only Fairlead has one
 }
 
-// startOtherProxies starts the proxies that Fairlead is compared with. All of them reuse backend
-// connections, disable logging and use every CPU.
-func (b *bench) startOtherProxies(ctx context.Context, backend string) ([]*proxy, error) {
-	var all []*proxy
-	for _, one := range []struct {
-		name  string
-		start func(ctx context.Context, listen, backend string) (*process, error)
-	}{{"Caddy", b.startCaddy}, {"HAProxy", b.startHAProxy}, {"ReverseProxy", b.goProxyStarter("reverseproxy")}, {"relay", b.goProxyStarter("relay")}} {
-		listen, err := freeAddress()
-		if err != nil {
-			return all, err
-		}
-		p, err := one.start(ctx, listen, backend)
-		if err != nil {
-			return all, fmt.Errorf("cannot start %s: %w", one.name, err)
-		}
-		all = append(all, &proxy{name: one.name, address: listen, process: p, stop: p.stop})
-		if err := p.awaitPort(ctx, listen); err != nil {
-			return all, err
-		}
+// testbed runs proxies, each with its own pair of backends.
+type testbed struct {
+	bench                    *bench
+	httpBackend, grpcBackend string // paths of the executables
+	certificate              string // path of the certificate and its key
+	processes                []*process
+}
+
+func (b *bench) newTestbed(ctx context.Context) (t *testbed, err error) {
+	t = &testbed{bench: b, certificate: filepath.Join(b.dir, "certificate.pem")}
+	if t.httpBackend, err = b.buildBackend(ctx); err != nil {
+		return nil, err
 	}
-	return all, nil
+	if t.grpcBackend, err = b.build(ctx, ".", "./grpcbackend"); err != nil {
+		return nil, err
+	}
+	return t, writeCertificate(t.certificate, httpHost, grpcHost)
 }
 
-type jsonObject = map[string]any
+func (t *testbed) close() {
+	for _, p := range t.processes {
+		p.stop()
+	}
+}
 
-// startCaddy starts Caddy as a proxy from listen to backend. It raises the idle connection limit,
-// because the default of 32 would force Caddy to redial with 256 clients.
-func (b *bench) startCaddy(ctx context.Context, listen, backend string) (*process, error) {
-	program, err := b.build(ctx, ".", "./caddy")
+// startProxy starts the named proxy and checks that a gRPC call through it succeeds.
+func (t *testbed) startProxy(ctx context.Context, name string) (p *proxy, err error) {
+	if name == "fairlead" {
+		p, err = t.startFairlead(ctx)
+	} else {
+		p, err = t.startPeer(ctx, name)
+	}
 	if err != nil {
 		return nil, err
 	}
-	proxy := jsonObject{
-		"handler":   "reverse_proxy",
-		"upstreams": []jsonObject{{"dial": backend}},
-		"transport": jsonObject{
-			"protocol":    "http",
-			"compression": false,
-			"keep_alive":  jsonObject{"enabled": true, "max_idle_conns_per_host": 1024},
-		},
+	if err := t.checkGRPC(ctx, p); err != nil {
+		return nil, fmt.Errorf("gRPC call failed: %w\n%s", err, lastLines(p.out.String()))
 	}
-	route := jsonObject{"match": []jsonObject{{"host": []string{hostName}}}, "handle": []jsonObject{proxy}}
-	config, err := json.Marshal(jsonObject{
-		"admin":   jsonObject{"disabled": true, "config": jsonObject{"persist": false}},
-		"logging": jsonObject{"logs": jsonObject{"default": jsonObject{"writer": jsonObject{"output": "discard"}, "level": "ERROR"}}},
-		"apps": jsonObject{"http": jsonObject{"servers": jsonObject{"bench": jsonObject{
-			"listen":          []string{listen},
-			"automatic_https": jsonObject{"disable": true},
-			"protocols":       []string{"h1"},
-			"routes":          []jsonObject{route},
-		}}}},
-	})
+	return p, nil
+}
+
+func (t *testbed) startFairlead(ctx context.Context) (*proxy, error) {
+	https, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
-	file := filepath.Join(b.dir, "caddy.json")
-	if err := os.WriteFile(file, config, 0o644); err != nil {
+	c, err := t.bench.startCluster(ctx,
+		"--https", https, "--tls-cert", t.certificate, "--tls-key", t.certificate)
+	if err != nil {
 		return nil, err
 	}
-	return startProcess([]string{"HOME=" + b.dir, "XDG_DATA_HOME=" + b.dir}, program, file)
-}
-
-const haproxyConfig = `
-global
-  maxconn 4096
-defaults
-  mode http
-  timeout connect 5s
-  timeout client 60s
-  timeout server 60s
-  timeout http-keep-alive 60s
-  option http-keep-alive
-  option forwardfor
-  http-reuse always
-frontend bench
-  bind %s
-  acl ours hdr(host) -i %s
-  use_backend bench if ours
-backend bench
-  server one %s
-`
-
-func (b *bench) startHAProxy(_ context.Context, listen, backend string) (*process, error) {
-	file := filepath.Join(b.dir, "haproxy.cfg")
-	if err := os.WriteFile(file, fmt.Appendf(nil, haproxyConfig, listen, hostName, backend), 0o644); err != nil {
+	t.processes = append(t.processes, c.process)
+	if _, err := c.deploy(ctx, t.httpBackend, 1); err != nil {
 		return nil, err
 	}
-	name := "haproxy"
-	if _, err := os.Stat("/usr/sbin/haproxy"); err == nil { // /usr/sbin may not be in PATH
-		name = "/usr/sbin/haproxy"
-	}
-	return startProcess(nil, name, "-db", "-q", "-f", file)
+	_, err = c.runCLI(ctx,
+		"deploy", "grpc", "--protocol", "grpc", "--concurrency", "1024", "--", t.grpcBackend)
+	return &proxy{process: c.process, name: "fairlead", http: c.gateway, https: https, ops: c.ops}, err
 }
 
-// goProxyStarter returns a function that builds and starts the Go proxy in dir.
-func (b *bench) goProxyStarter(dir string) func(ctx context.Context, listen, backend string) (*process, error) {
-	return func(ctx context.Context, listen, backend string) (*process, error) {
-		program, err := b.build(ctx, ".", "./"+dir)
-		if err != nil {
-			return nil, err
-		}
-		return startProcess(nil, program, listen, backend)
+func (t *testbed) startPeer(ctx context.Context, name string) (*proxy, error) {
+	free, err := freeAddresses(4)
+	if err != nil {
+		return nil, err
 	}
+	config := peerConfig{
+		File:        filepath.Join(t.bench.dir, name+".yml"), // only Traefik checks the extension
+		Certificate: t.certificate,
+		HTTP:        free[0], HTTPS: free[1], HTTPBackend: free[2], GRPCBackend: free[3],
+	}
+	if err := config.write(name + ".tmpl"); err != nil {
+		return nil, err
+	}
+	if _, err := t.startServer(ctx, config.HTTPBackend, t.httpBackend); err != nil {
+		return nil, err
+	}
+	if _, err := t.startServer(ctx, config.GRPCBackend, t.grpcBackend); err != nil {
+		return nil, err
+	}
+	p, err := t.startServer(ctx, config.HTTP, name, append(peerArguments[name], config.File)...)
+	return &proxy{process: p, name: name, http: config.HTTP, https: config.HTTPS}, err
+}
+
+// startServer starts a program and waits until it listens on address.
+func (t *testbed) startServer(ctx context.Context, address, program string, args ...string) (*process, error) {
+	env := []string{"PORT=" + portOf(address), "HOME=" + t.bench.dir, "XDG_DATA_HOME=" + t.bench.dir}
+	p, err := startProcess(env, program, args...)
+	if err != nil {
+		return nil, err
+	}
+	t.processes = append(t.processes, p)
+	return p, p.awaitPort(ctx, address)
+}
+
+// checkGRPC makes one call with grpc-go, because h2load ignores the status in the trailers.
+func (t *testbed) checkGRPC(ctx context.Context, p *proxy) error {
+	creds, err := credentials.NewClientTLSFromFile(t.certificate, "")
+	if err != nil {
+		return err
+	}
+	conn, err := grpc.NewClient(p.https,
+		grpc.WithTransportCredentials(creds), grpc.WithAuthority(grpcHost))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	client := healthpb.NewHealthClient(conn)
+	_, err = client.Check(ctx, &healthpb.HealthCheckRequest{}, grpc.WaitForReady(true))
+	return err
+}
+
+// write renders the named template to c.File.
+func (c peerConfig) write(name string) error {
+	funcs := template.FuncMap{"port": portOf}
+	tmpl, err := template.New(name).Funcs(funcs).ParseFiles(filepath.Join("peers", name))
+	if err != nil {
+		return err
+	}
+	var text bytes.Buffer
+	if err := tmpl.Execute(&text, c); err != nil {
+		return err
+	}
+	return os.WriteFile(c.File, text.Bytes(), 0o644)
+}
+
+// writeCertificate writes a self-signed certificate and its key to one PEM file.
+func writeCertificate(file string, hosts ...string) error {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return err
+	}
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return err
+	}
+	cert := &x509.Certificate{DNSNames: hosts, NotBefore: time.Now(), NotAfter: time.Now().AddDate(1, 0, 0)}
+	cert.Subject.CommonName = hosts[0]
+	certDER, err := x509.CreateCertificate(rand.Reader, cert, cert, key.Public(), key)
+	if err != nil {
+		return err
+	}
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})
+	text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...)
+	return os.WriteFile(file, text, 0o600)
 }

@@ -29,7 +29,14 @@ func (t *table) addRow(cells ...string) { t.rows = append(t.rows, cells) }
 func newTargetTable() table { return table{head: []string{"metric", "measured", "target", "met"}} }
 
 func (t *table) addResult(label, measured, target string, met bool) {
-	t.addRow(label, measured, target, map[bool]string{true: "yes", false: "**no**"}[met])
+	t.addRow(label, measured, target, formatMet(met))
+}
+
+func formatMet(met bool) string {
+	if met {
+		return "yes"
+	}
+	return "**no**"
 }
 
 // markdown renders the section as Markdown.

@@ -26,9 +26,9 @@ func ratios(numerators, denominators []float64) []float64 {
 	return all
 }
 
-func formatMillis(d time.Duration) string {
-	return fmt.Sprintf("%.0f ms", float64(d)/float64(time.Millisecond))
-}
+func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
+
+func formatMillis(d time.Duration) string { return fmt.Sprintf("%.0f ms", millis(d)) }
 
 // formatMedianRange formats a series as "median (min to max)".
 func formatMedianRange(values []float64, format string) string {

@@ -17,7 +17,8 @@ const (
 // benchUp measures the idle memory of `fairlead up`, and its startup time with an empty data
 // directory. The first run, which loads the binary from disk, is included.
 func benchUp(ctx context.Context, b *bench) (*section, error) {
-	if _, err := b.build(ctx, "..", "./cmd/fairlead"); err != nil {
+	program, err := b.buildFairlead(ctx)
+	if err != nil {
 		return nil, err
 	}
 	var elapsed []float64
@@ -35,7 +36,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 	if err := b.measureIdle(ctx, &s); err != nil {
 		return nil, err
 	}
-	info, err := os.Stat(b.dir + "/fairlead")
+	info, err := os.Stat(program)
 	if err != nil {
 		return nil, err
 	}
@@ -65,10 +66,8 @@ func (b *bench) measureIdle(ctx context.Context, t *table) error {
 
 // recordMemory lets the cluster idle, then adds its memory use to t as a labeled row.
 func (c *cluster) recordMemory(ctx context.Context, t *table, label string) error {
-	select {
-	case <-time.After(idleFor):
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := sleep(ctx, idleFor); err != nil {
+		return err
 	}
 	kib, err := memoryKiB(c.pid(), "RssAnon")
 	if err != nil {

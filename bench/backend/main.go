@@ -1,9 +1,11 @@
-// Command backend is a minimal HTTP server on 127.0.0.1:$PORT that returns the same 200 bytes for
-// every request. It only scans for the end of the headers, so request bodies are not supported.
+// Command backend is a minimal HTTP server that returns the same 200 bytes for every request. It listens
+// on $PORT at $LISTEN_IP, by default 127.0.0.1. It only scans for the end of the headers, so request
+// bodies are not supported.
 package main
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"log"
 	"net"
@@ -16,7 +18,7 @@ import (
 var endOfHeaders = []byte("\r\n\r\n")
 
 func main() {
-	l, err := net.Listen("tcp", "127.0.0.1:"+os.Getenv("PORT"))
+	l, err := net.Listen("tcp", cmp.Or(os.Getenv("LISTEN_IP"), "127.0.0.1")+":"+os.Getenv("PORT"))
 	if err != nil {
 		log.Fatalf("cannot listen: %v", err)
 	}
