@@ -70,6 +70,7 @@ type Broker struct {
 	workers       sync.WaitGroup
 	savedGateways map[string]string // gateway addresses by name, as read by Open
 	exitsChanged  chan struct{}     // requests a call to releasePorts
+	unbalanced    chan struct{}     // schedules a call to rebalance
 	changed       notify.Broadcast  // wakes await
 	exitsMu       sync.Mutex        // orders writes of exits; acquired before mu
 
@@ -91,7 +92,7 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 	b := &Broker{
 		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, savedGateways: stored, exitsChanged: make(chan struct{}, 1),
 		ledger: newLedger(), instances: map[string]*instance{}, exits: map[string]*pendingExit{},
-		links: map[string]*gatewayLink{}, processes: map[string]*process.Handle{},
+		links: map[string]*gatewayLink{}, processes: map[string]*process.Handle{}, unbalanced: make(chan struct{}, 1),
 	}
 	b.ledger.setGateways(slices.Sorted(maps.Keys(stored))) // they may hold credits of adopted instances
 	if err := cfg.Dir.Read(fileExits, &b.exits); fsutil.IgnoreNotExist(err) != nil {
@@ -106,19 +107,35 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 func (b *Broker) Start() {
 	b.applyGateways(b.savedGateways)
 	b.workers.Go(func() {
-		for rebalance := time.Tick(rebalanceInterval); ; {
+		var due <-chan time.Time // nil while there is nothing to rebalance
+		for {
 			select {
 			case <-b.exitsChanged:
 				b.releasePorts()
-			case <-rebalance:
-				b.mu.Lock()
-				b.sendLocked(b.ledger.rebalance())
-				b.mu.Unlock()
+			case <-b.unbalanced:
+				if due == nil {
+					due = time.After(rebalanceInterval)
+				}
+			case <-due:
+				due = nil
+				b.rebalance()
 			case <-b.ctx.Done():
 				return
 			}
 		}
 	})
+}
+
+// rebalance moves credits to the gateways that have queued requests, and repeats while any has.
+func (b *Broker) rebalance() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.sendLocked(b.ledger.rebalance())
+	for _, g := range b.ledger.gateways {
+		if len(g.queueLengths) > 0 {
+			notify.Signal(b.unbalanced)
+		}
+	}
 }
 
 // Wait blocks until the broker's goroutines have returned.
@@ -173,6 +190,7 @@ func (b *Broker) sendLocked(messages []creditMessage) {
 			l.out.queueOffer(inst, m.grant)
 		case m.recall > 0:
 			l.out.queueRecall(m.instance, m.recall)
+			notify.Signal(b.unbalanced) // expires the recall
 		}
 	}
 }

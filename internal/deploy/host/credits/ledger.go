@@ -260,7 +260,7 @@ func (l *ledger) setQueueLength(gateway, group string, length int) []creditMessa
 }
 
 // rebalance takes credits back from other gateways on behalf of each gateway with queued requests.
-// Even a busy gateway must give up an unfair share. It is called every rebalanceInterval.
+// Even a busy gateway must give up an unfair share. Unanswered recalls are forgotten.
 func (l *ledger) rebalance() []creditMessage {
 	var out []creditMessage
 	for _, p := range l.instances {

@@ -12,6 +12,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -206,6 +207,7 @@ func (b *Broker) handleMessage(l *gatewayLink, m *pb.ExchangeResponse) {
 		b.sendLocked(b.ledger.returnCredits(l.name, id, int(m.GetReturned().GetCredits())))
 	case m.GetDemand() != nil:
 		b.sendLocked(b.ledger.setQueueLength(l.name, m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting())))
+		notify.Signal(b.unbalanced)
 	case m.GetWithdrawn() != nil:
 		id = m.GetWithdrawn().GetInstance()
 		if inst := b.instances[id]; inst != nil && inst.withdrawing {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 // Info holds fields of /proc/PID/stat.
@@ -25,11 +26,19 @@ func (i Info) Exited() bool { return i.State == 'Z' || i.State == 'X' }
 
 // Stat returns information about a process, or os.ErrNotExist if it does not exist.
 func Stat(pid int) (Info, error) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	// This runs every second for every instance, and os.ReadFile makes three times the system calls.
+	path := "/proc/" + strconv.Itoa(pid) + "/stat"
+	fd, err := syscall.Open(path, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
 	if err != nil {
-		return Info{}, err
+		return Info{}, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	return parseStat(string(b))
+	defer syscall.Close(fd)
+	var buf [1024]byte // covers the fields that are parsed
+	n, err := syscall.Read(fd, buf[:])
+	if err != nil {
+		return Info{}, &os.PathError{Op: "read", Path: path, Err: err}
+	}
+	return parseStat(string(buf[:n]))
 }
 
 // parseStat reads /proc/PID/stat. The name is in parentheses and may hold any
