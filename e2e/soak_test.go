@@ -1,4 +1,4 @@
-//go:build slow
+//go:build slow && privileged
 
 package e2e
 
@@ -34,6 +34,7 @@ const (
 type soak struct {
 	*cluster
 	random      *rand.Rand
+	variants    []soakVariant
 	revisions   int
 	kills       int
 	failures    int
@@ -56,6 +57,7 @@ func TestSoak_NoLostRequestsOrLeaks(t *testing.T) {
 			seed := uint64(time.Now().UnixNano())
 			t.Logf("seed %d", seed)
 			s := &soak{cluster: newCluster(t, clusterOptions{controlArgs: []string{"--min-ready", minReady.String()}}), random: rand.New(rand.NewPCG(seed, 0))}
+			s.variants = s.newVariants()
 			s.run(deploys, minReady)
 		})
 	}
@@ -85,6 +87,7 @@ func (s *soak) run(deploys int, minReady time.Duration) {
 	for _, problem := range append(excessGrowth("since the warm-up", early, last.acrossRestarts()), excessGrowth("since the last kill", afterKills, last)...) {
 		s.t.Error(problem)
 	}
+	s.deleteAndCheckProcesses("hello", s.daemons()...)
 }
 
 func (s *soak) name() string { return fmt.Sprintf("hello-%05d", s.revisions) }
@@ -126,7 +129,8 @@ type commandResult struct {
 }
 
 func (s *soak) deployOnce() commandResult {
-	cmd := exec.Command(fairlead, "deploy", "hello", "--env", "ROUND="+s.name())
+	args := []string{"deploy", "hello", "--env", "ROUND=" + s.name(), "--request-group", soakRequestGroup(s.revisions)}
+	cmd := exec.Command(fairlead, append(args, s.variant(s.revisions).args...)...)
 	cmd.Env = s.env()
 	out, err := cmd.CombinedOutput()
 	return commandResult{out, err, cmd.ProcessState.ExitCode()}
@@ -170,16 +174,35 @@ func (s *soak) finishRound() {
 	}
 }
 
-// settle waits until only the serving and the warm revision are running.
+// settle waits until only the serving and the warm revision are running, and their instances account
+// for every shim, network helper and workload process.
 func (s *soak) settle() {
 	s.t.Helper()
 	warm := fmt.Sprintf("hello-%05d", s.revisions-1)
 	eventually(s.t, "old revisions have stopped", func() bool {
 		return !slices.ContainsFunc(s.status("hello").Instances, func(i instance) bool { return i.Revision != s.name() && i.Revision != warm })
 	})
+	perInstance := map[string]int{s.name(): s.variant(s.revisions).processes, warm: s.variant(s.revisions - 1).processes}
+	s.awaitProcesses(s.daemons(), func() (total int) {
+		for _, i := range s.status("hello").Instances {
+			if alive(i.Pid) {
+				total += perInstance[i.Revision]
+			}
+		}
+		return total
+	})
 }
 
-// measureUsage returns the resource usage of all processes and the data directory.
+// daemons returns the current processes of the control plane, gateways and hosts.
+func (s *soak) daemons() []*process {
+	all := []*process{s.control.process}
+	for _, m := range slices.Concat(s.gateways, s.hosts) {
+		all = append(all, m.process)
+	}
+	return all
+}
+
+// measureUsage returns the resource usage of the daemons and the data directory.
 func (s *soak) measureUsage() usage {
 	s.t.Helper()
 	l := usage{}

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -186,23 +187,41 @@ func handleSleep(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// handleExecute appends the "key" query parameter to the file $LEDGER/executed, so that tests can count how
-// often a request ran. It then sleeps for the duration in the "for" parameter, and responds with the
-// revision and instance.
+// handleExecute appends the "key" query parameter to the ledger, so that tests can count how often a
+// request ran. It responds with the revision and instance after the duration in the "for" parameter.
 func handleExecute(w http.ResponseWriter, r *http.Request) {
-	d, errD := time.ParseDuration(r.URL.Query().Get("for"))
-	f, errF := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
-	if err := errors.Join(errD, errF); err != nil {
+	d, err := time.ParseDuration(r.URL.Query().Get("for"))
+	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	_, err := fmt.Fprintf(f, "%s %s %s\n", r.URL.Query().Get("key"), os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"))
-	if err := errors.Join(err, f.Close()); err != nil {
+	done := time.After(d)
+	self := os.Getenv("FAIRLEAD_REVISION") + " " + os.Getenv("FAIRLEAD_INSTANCE")
+	if err := appendToLedger(r.URL.Query().Get("key") + " " + self + "\n"); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	time.Sleep(d)
-	fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
+	<-done
+	fmt.Fprintln(w, self, version)
+}
+
+var ledgerClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
+
+// appendToLedger posts line to $LEDGER_URL if that is set, and otherwise appends it to $LEDGER/executed.
+func appendToLedger(line string) error {
+	if address := os.Getenv("LEDGER_URL"); address != "" {
+		resp, err := ledgerClient.PostForm(address, url.Values{"line": {line}})
+		if err != nil {
+			return err
+		}
+		return resp.Body.Close()
+	}
+	f, err := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(line)
+	return errors.Join(err, f.Close())
 }
 
 // handleZeros responds with as many zero bytes as the "n" query parameter specifies.

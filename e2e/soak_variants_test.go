@@ -1,0 +1,60 @@
+//go:build slow && privileged
+
+package e2e
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+)
+
+// soakVariant is one way to run testapp. Consecutive revisions use the variants in turn.
+type soakVariant struct {
+	args      []string
+	processes int // per instance: the shim, testapp and any network helpers
+}
+
+// newVariants returns a container on the host's network, a process, and a container on a fixed port.
+func (s *soak) newVariants() []soakVariant {
+	config := imagetest.Config{Entrypoint: []string{"/testapp"}, Env: []string{"LEDGER_URL=" + s.serveLedger()}}
+	image := imagetest.Image(s.t, config, imagetest.Program(s.t, testapp, "/testapp"))
+	ref := imagetest.StartRegistry(s.t).Push(s.t, "testapp:1", image).Image
+	return []soakVariant{
+		{args: []string{"--image", ref, "--port", "0"}, processes: 2},
+		{args: []string{"--image", "", "--", testapp}, processes: 2},
+		{args: []string{"--image", ref, "--port", "8080"}, processes: 4},
+	}
+}
+
+func (s *soak) variant(revision int) soakVariant { return s.variants[revision%len(s.variants)] }
+
+// soakRequestGroup puts three of every five revisions in a shared group, so that each variant is
+// deployed into, within, out of and outside the group.
+func soakRequestGroup(revision int) string {
+	if revision%5 >= 2 {
+		return "shared"
+	}
+	return ""
+}
+
+// serveLedger returns a URL at which containers, which cannot open the ledger, append to it.
+func (s *soak) serveLedger() string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		f, err := os.OpenFile(filepath.Join(s.ledger("hello"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+		if err == nil {
+			_, err = io.WriteString(f, r.FormValue("line"))
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			s.t.Errorf("cannot append to the ledger: %v", err)
+		}
+	}))
+	s.t.Cleanup(server.Close)
+	return strings.Replace(server.URL, "127.0.0.1", "host.containers.internal", 1)
+}
