@@ -37,13 +37,12 @@ type attempt struct {
 type failureCounts struct {
 	unsent    int // certainly not processed
 	delivered int // possibly processed
-	crashes   int // delivered, and possibly the cause of the failure
 }
 
 func (f failureCounts) total() int { return f.unsent + f.delivered }
 
 func (f failureCounts) allowRetry() bool {
-	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries && f.crashes < maxCrashes
+	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries
 }
 
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
@@ -155,7 +154,7 @@ func (a *attempt) handleError(err error) (retry bool) {
 		return false
 	case errors.Is(err, upstream.ErrMalformed):
 		x.fail(http.StatusBadGateway, "bad-response", a.describeTarget()+": "+err.Error())
-	case a.prepareRetry(err):
+	case a.prepareRetry():
 		retry = true
 	default:
 		x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+a.describeFailure(err))
@@ -167,17 +166,13 @@ func (a *attempt) handleError(err error) (retry bool) {
 }
 
 // prepareRetry counts the failed attempt, and reports whether another one is safe and allowed.
-func (a *attempt) prepareRetry(err error) bool {
+func (a *attempt) prepareRetry() bool {
 	x := a.exchange
 	nothingSent := a.call.Delivery() != upstream.Delivered
-	switch {
-	case nothingSent:
+	if nothingSent {
 		x.failures.unsent++
-	case errors.Is(err, syscall.ECONNRESET) && x.r.ContentLength == 0 && !a.call.HTTP2:
-		x.failures.delivered++ // a process that dies causes a reset only if it left data unread
-	default:
+	} else {
 		x.failures.delivered++
-		x.failures.crashes++
 	}
 	safe := nothingSent || x.idempotent()
 	responded := x.result.status != 0 || x.interim.hasForwarded()

@@ -139,7 +139,6 @@ const (
 	max1xxResponses   = 32
 	maxRetries        = 2  // excluding attempts that sent nothing
 	maxUnsentAttempts = 64 // high, because many instances can exit at once
-	maxCrashes        = 2  // instances that may fail while processing the request
 )
 
 const (

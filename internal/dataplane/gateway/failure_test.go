@@ -102,7 +102,8 @@ func TestRetry_AllMethodsIfServiceIsIdempotent(t *testing.T) {
 	}
 }
 
-func TestRetry_CrashesAtMostTwoInstances(t *testing.T) {
+// Both retries are needed when two instances on one host die in quick succession.
+func TestRetry_AtMostTwice(t *testing.T) {
 	r := newFixture(t)
 	var seen atomic.Int32
 	h := r.host("h1")
@@ -113,8 +114,8 @@ func TestRetry_CrashesAtMostTwoInstances(t *testing.T) {
 	h.synced()
 	resp, body := r.get("hello.localhost", "/")
 	wantResponse(t, resp, body, 502, "instance-failed", "earlier attempts also failed")
-	if n := seen.Load(); n != 2 {
-		t.Errorf("the request was sent %d times", n)
+	if n := seen.Load(); n != 3 {
+		t.Errorf("the request was sent %d times, want 3", n)
 	}
 }
 
