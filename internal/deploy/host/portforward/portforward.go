@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -23,8 +24,9 @@ const (
 )
 
 const (
-	readyFD          = 3
-	acceptRetryDelay = 50 * time.Millisecond
+	readyFD    = 3
+	backlog    = 65535 // the kernel reduces it to its own limit
+	retryDelay = 50 * time.Millisecond
 )
 
 // Args returns the arguments, including the name, with which this program relays connections from the
@@ -78,24 +80,77 @@ func serve(target string) error {
 	if _, err := syscall.Write(readyFD, []byte{1}); err != nil {
 		return err
 	}
+	f := &forwarder{listener: ln.(*net.TCPListener), target: target}
+	return f.run()
+}
+
+// forwarder relays the connections of one listener. If the target stops listening, so does the
+// forwarder: a client may retry any request after a refused connection, but not after a reset.
+type forwarder struct {
+	listener *net.TCPListener // must be bound to an explicit port, which it then keeps while paused
+	target   string
+	reached  atomic.Bool // the target has accepted a connection, and so is no longer starting
+}
+
+// run accepts connections until the listener is closed or cannot be resumed.
+func (f *forwarder) run() error {
 	for {
-		conn, err := ln.Accept()
-		if err != nil { // out of file descriptors or memory
-			time.Sleep(acceptRetryDelay)
-			continue
+		conn, err := f.listener.AcceptTCP()
+		switch {
+		case err == nil:
+			go f.relay(conn)
+		case errors.Is(err, net.ErrClosed):
+			return err
+		case errors.Is(err, syscall.EINVAL): // paused
+			if err := f.resume(); err != nil {
+				return err
+			}
+		default: // out of file descriptors or memory
+			time.Sleep(retryDelay)
 		}
-		go relay(conn.(*net.TCPConn), target)
 	}
 }
 
-// relay copies data in both directions, preserving half-closes and resets.
-func relay(client *net.TCPConn, target string) {
-	defer client.Close()
-	conn, err := net.Dial("tcp", target)
+// pause makes the kernel refuse connections. The socket stays open, because this process cannot
+// create another in the host's namespace.
+func (f *forwarder) pause() {
+	_ = f.control(func(fd int) error { return syscall.Shutdown(fd, syscall.SHUT_RD) }) // it may be paused
+}
+
+// resume waits until the target accepts a connection, and then listens again.
+func (f *forwarder) resume() error {
+	for {
+		if conn, err := net.Dial("tcp", f.target); err == nil {
+			conn.Close()
+			return f.control(func(fd int) error { return syscall.Listen(fd, backlog) })
+		}
+		time.Sleep(retryDelay)
+	}
+}
+
+// control calls op with the listener's file descriptor.
+func (f *forwarder) control(op func(fd int) error) error {
+	raw, err := f.listener.SyscallConn()
 	if err != nil {
+		return err
+	}
+	var opErr error
+	err = raw.Control(func(fd uintptr) { opErr = op(int(fd)) })
+	return errors.Join(err, opErr)
+}
+
+// relay copies data in both directions, preserving half-closes and resets.
+func (f *forwarder) relay(client *net.TCPConn) {
+	defer client.Close()
+	conn, err := net.Dial("tcp", f.target)
+	if err != nil {
+		if errors.Is(err, syscall.ECONNREFUSED) && f.reached.Load() {
+			f.pause()
+		}
 		reset(client)
 		return
 	}
+	f.reached.Store(true)
 	server := conn.(*net.TCPConn)
 	defer server.Close()
 	uploaded := make(chan struct{})
