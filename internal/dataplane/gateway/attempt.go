@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -35,8 +36,9 @@ type attempt struct {
 
 // failureCounts counts a request's failed attempts.
 type failureCounts struct {
-	unsent    int // certainly not processed
-	delivered int // possibly processed
+	unsent    int  // certainly not processed
+	delivered int  // possibly processed
+	paused    bool // the pause before the last retry is over
 }
 
 func (f failureCounts) total() int { return f.unsent + f.delivered }
@@ -61,6 +63,15 @@ func (x *exchange) runAttempt() (retry bool) {
 	err := a.roundTrip()
 	x.watchdog.clear(instanceTimeout)
 	return err != nil && a.handleError(err)
+}
+
+// pauseBeforeLastRetry delays a request's last retry. A dying instance, or its port forwarder, accepts
+// connections for a moment after it drops its requests, and would use up an immediate retry.
+func (x *exchange) pauseBeforeLastRetry() {
+	if f := &x.failures; f.delivered == maxRetries && !f.paused {
+		f.paused = true
+		retry.Sleep(x.ctx, min(lastRetryDelay, time.Until(x.deadline)/2))
+	}
 }
 
 // close ends the request at the instance, and only then frees the credit.

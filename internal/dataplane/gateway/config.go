@@ -142,6 +142,7 @@ const (
 )
 
 const (
+	lastRetryDelay       = 250 * time.Millisecond
 	headerTimeout        = 10 * time.Second
 	clientIdleTimeout    = 2 * time.Minute
 	halfCloseTimeout     = 10 * time.Second // how long a tunnel may stay half-closed

@@ -97,6 +97,7 @@ func (x *exchange) serve() {
 		if !x.runAttempt() {
 			return
 		}
+		x.pauseBeforeLastRetry()
 		x.g.metrics.retries.Inc()
 	}
 }

@@ -112,7 +112,11 @@ func TestRetry_AtMostTwice(t *testing.T) {
 	}
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
+	start := time.Now()
 	resp, body := r.get("hello.localhost", "/")
+	if elapsed := time.Since(start); elapsed < 250*time.Millisecond {
+		t.Errorf("all attempts took %s, want a pause before the last", elapsed)
+	}
 	wantResponse(t, resp, body, 502, "instance-failed", "earlier attempts also failed")
 	if n := seen.Load(); n != 3 {
 		t.Errorf("the request was sent %d times, want 3", n)
