@@ -75,8 +75,10 @@ func growthTable(early, quiet, last usage) string {
 
 // addProcess records a process's usage, after forcing a garbage collection through pprof.
 func (l usage) addProcess(name string, pid int, ops string) error {
-	if _, err := fetch("http://" + ops + "/debug/pprof/heap?gc=1"); err != nil {
-		return err
+	for range 2 { // the contents of a sync.Pool survive one collection
+		if _, err := fetch("http://" + ops + "/debug/pprof/heap?gc=1"); err != nil {
+			return err
+		}
 	}
 	text, err := fetch("http://" + ops + "/metrics")
 	if err != nil {
