@@ -75,8 +75,9 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 	cd bench && go run . $(BENCH)
 
 .PHONY: soak
-soak: ## deploy repeatedly under load while killing each role in turn (SOAK=1000x200ms,100x3s); a short form runs in make test-all
-	go test -tags slow ./e2e -count=1 -run 'TestSoak_' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
+soak: ## deploy repeatedly under load while killing each role in turn (needs root; SOAK=1000x200ms,100x3s); a short form runs in make test-all
+	@scripts/deps.sh integration
+	go test -tags slow,privileged ./e2e -count=1 -run 'TestSoak_' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
 
 .PHONY: crashpoints
 crashpoints: ## test one shard of all controller fault pairs (SHARD=0/40 to 39/40); single faults and sampled pairs run in make test-all
