@@ -98,7 +98,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 		return err
 	}
 	placed.RestartGeneration = restartGen
-	if err := rs.starter.assign(ctx, r, placed, []service.Slot{added}); err != nil {
+	if err := rs.starter.pullAndAssign(ctx, r, placed, []service.Slot{added}); err != nil {
 		return err
 	}
 	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{added}, rs.readiness.newHealthTracker(placed, restartGen, true), placed.Template.EffectiveReadyTimeout()); err != nil {

@@ -126,7 +126,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 		w := sc.op.clusterState()
-		if err := sc.starter.assign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
+		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
 			return err
 		}
 		if err := sc.readiness.awaitReady(ctx, r, slotsToAwait(rev.Value, w), sc.readiness.newHealthTracker(rev.Value, 0, true), rev.Value.Template.EffectiveReadyTimeout()); err != nil {

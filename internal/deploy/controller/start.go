@@ -80,17 +80,11 @@ func (st *starter) sendOnce(ctx context.Context, r *saga.Run, timeout time.Durat
 
 // prepare has each of the revision's hosts fetch the artifact and check the command.
 func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revision) error {
-	var hosts []string
-	for _, s := range rev.Slots {
-		if !slices.Contains(hosts, s.Host) {
-			hosts = append(hosts, s.Host)
-		}
-	}
 	timeout := prepareTimeout
-	if rev.Template.IsContainer() || rev.Template.Source != "" {
+	if needsPull(rev.Template) {
 		timeout = pullTimeout
 	}
-	return forEachParallel(hosts, func(host string) error {
+	return forEachParallel(distinctHosts(rev.Slots), func(host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
@@ -107,6 +101,42 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	})
 }
 
+// needsPull reports whether hosts must download an image or a source directory, which can be slow.
+func needsPull(t service.Template) bool { return t.IsContainer() || t.Source != "" }
+
+func distinctHosts(slots []service.Slot) (hosts []string) {
+	for _, s := range slots {
+		if !slices.Contains(hosts, s.Host) {
+			hosts = append(hosts, s.Host)
+		}
+	}
+	return hosts
+}
+
+// pullAndAssign is like assign, for hosts that may not have prepared rev. It waits for their
+// downloads, so that these do not count toward the ready timeout. A host whose download fails is
+// assigned its slots anyway: it keeps trying, and reports the error with its instances.
+func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
+	if !needsPull(rev.Template) {
+		return st.assign(ctx, r, rev, slots)
+	}
+	exclusive := st.op.isExclusive(rev.Name)
+	err := forEachParallel(distinctHosts(slots), func(host string) error {
+		_ = st.sendOnce(ctx, r, pullTimeout, func(ctx context.Context) error {
+			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
+		})
+		if err := cmp.Or(ctx.Err(), r.Interrupted()); err != nil || exclusive {
+			return err
+		}
+		onHost := slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.Host != host })
+		return st.sendAssignments(ctx, r, rev, onHost, st.minReady) // without waiting for slower hosts
+	})
+	if err != nil || !exclusive {
+		return err
+	}
+	return st.assign(ctx, r, rev, slots) // first stops predecessors, which may have reappeared meanwhile
+}
+
 // assign tells each slot's host to keep an instance of rev running in that slot.
 func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
 	return st.assignWithMinReady(ctx, r, rev, slots, st.minReady)
@@ -120,6 +150,10 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 			return err
 		}
 	}
+	return st.sendAssignments(ctx, r, rev, slots, minReady)
+}
+
+func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
 	hostNames := st.op.snapshot().ProbeHostNames()
 	return forEachParallel(slots, func(s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)

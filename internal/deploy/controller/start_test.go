@@ -164,3 +164,31 @@ func TestDeploy_RetriesOnReachableHostAreBounded(t *testing.T) {
 		})
 	})
 }
+
+func TestScale_DownloadDelaysOnlyItsHostAndOutlastsReadyTimeout(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{})
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Source, d.Template.ReadyTimeout = "sha256:"+strings.Repeat("0", 64), 5*time.Second
+		})
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		cached := r.revision("hello-00001").Slots[0].Host
+		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+			if host != cached && a.Slot == "" {
+				return hosttest.Behaviour{CommandDelay: 30 * time.Second}
+			}
+			return hosttest.Behaviour{}
+		})
+		r.write("hello", func(d *service.Desired) { d.Instances = 4 })
+		time.Sleep(25 * time.Second)
+		if n := len(r.live("hello-00001")); n != 2 {
+			t.Errorf("%d instances are live during the download, want the 2 on host %s", n, cached)
+		}
+		r.within(10*time.Second, "the service is scaled", func() bool { return r.catalog("hello").Instances == 4 })
+		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
+			if s.Attempt > 1 || s.Error != "" {
+				t.Errorf("%s needed %d attempts: %s", s.Kind, s.Attempt, s.Error)
+			}
+		}
+	})
+}
