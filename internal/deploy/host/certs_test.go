@@ -3,6 +3,8 @@ package host_test
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -126,5 +128,26 @@ func TestCerts_RenewedWhenDueOrCAChanges(t *testing.T) {
 	defer server.mu.Unlock()
 	if server.requests > before+1 {
 		t.Errorf("a fresh certificate was renewed %d times", server.requests-before)
+	}
+}
+
+func TestCerts_ReachInstanceThatWasStartingWhenIssued(t *testing.T) {
+	defer syscall.Umask(syscall.Umask(0o077))
+	server, copies := &fakeIssuer{ca: newCA(t, 0)}, 0
+	m := &certs.Manager{
+		Issuer: certs.Issuer{Issue: server.issue}, Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+		Connected: func() bool { return false },
+		Renewed:   func(context.Context, certs.Instance) error { copies++; return nil },
+	}
+	inst := certs.Instance{ID: "one", Service: "hello", Dir: t.TempDir()}
+	m.Install(t.Context(), inst)
+	for _, running := range [][]certs.Instance{nil, {inst}, {inst}} {
+		m.Refresh(t.Context(), map[string][]certs.Instance{"hello": running})
+	}
+	if _, err := credential.Load(inst.CertDir()); err != nil || copies != 1 {
+		t.Errorf("Load = %v after %d copies, want one valid copy", err, copies)
+	}
+	if info, err := os.Stat(inst.CertDir()); err != nil || info.Mode().Perm() != 0o711 {
+		t.Errorf("Stat = %v, %v; want a directory that the instance's user can traverse", info, err)
 	}
 }

@@ -3,6 +3,7 @@ package certs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 )
@@ -77,11 +79,8 @@ func (m *Manager) Install(ctx context.Context, inst Instance) {
 	if cached, err := credential.Exists(m.serviceDir(inst.Service)); err == nil && !cached && m.Connected() {
 		m.renew(ctx, inst.Service, firstIssueTimeout)
 	}
-	err := m.copyToInstance(inst)
-	if errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
-		err = os.Mkdir(inst.CertDir(), 0o711)
-	}
-	if err != nil {
+	err := cmp.Or(fsutil.MkdirExact(inst.CertDir(), 0o711), m.copyToInstance(inst))
+	if err != nil && !errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
 		m.Log.Warn("cannot install an instance's certificate", "instance", inst.ID, "error", err)
 	}
 }
@@ -111,10 +110,11 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 		if !now.Before(m.verifiedUntil[service]) {
 			m.verifiedUntil[service] = now.Add(min(m.untilRenewal(service, trusted), verifyInterval))
 		}
-		if now.Before(m.verifiedUntil[service]) || !m.renew(ctx, service, issueTimeout) {
-			continue
-		}
+		renewed := !now.Before(m.verifiedUntil[service]) && m.renew(ctx, service, issueTimeout)
 		for _, inst := range instances {
+			if !renewed && !m.missedRenewal(inst) {
+				continue
+			}
 			if err := errors.Join(m.copyToInstance(inst), m.Renewed(ctx, inst)); err != nil {
 				m.Log.Warn("cannot update an instance's certificate", "instance", inst.ID, "error", err)
 			}
@@ -129,6 +129,17 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 			}
 		}
 	}
+}
+
+// missedRenewal reports whether the instance's copy is older than the cached certificate, as when
+// that was issued while the instance was starting, or just before the host crashed.
+func (m *Manager) missedRenewal(inst Instance) bool {
+	cached, err := os.Stat(filepath.Join(m.serviceDir(inst.Service), credential.FileCert))
+	if err != nil || inst.Dir == "" {
+		return false
+	}
+	own, err := os.Stat(filepath.Join(inst.CertDir(), credential.FileCert))
+	return err != nil || own.ModTime().Before(cached.ModTime())
 }
 
 // untilRenewal returns the time until the service's certificate is past a third of its lifetime. It
