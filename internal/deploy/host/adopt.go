@@ -28,7 +28,7 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 		known[id] = true
 	}
 	if err := sv.launcher.removeOrphanedFiles(known); err != nil {
-		return err
+		sv.log.Error("cannot remove the files of old instances", "error", err)
 	}
 	return sv.ports.ReleaseUnknown(known)
 }

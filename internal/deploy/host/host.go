@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -83,8 +84,9 @@ func (h *Host) assemble(cfg Config) error {
 	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+hostID)
 	session := newID(cfg.Now())
 
-	l := &launcher{cfg: cfg, dir: h.dir, hostID: hostID, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
+	l := &launcher{cfg: cfg, dir: h.dir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
+	l.userDir = &users.InstancesDir{Path: cfg.UserDir}
 	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
@@ -131,6 +133,7 @@ func (h *Host) Connected() bool { return h.control.connected() }
 // remaining instances. Assignments stay on disk. Run may be called only once.
 func (h *Host) Run(ctx context.Context) error {
 	defer h.dir.Close()
+	defer h.launcher.userDir.Close()
 	defer h.launcher.selfReports.Close()
 	defer h.credits.Wait()
 	defer h.supervisor.workers.Wait()

@@ -15,6 +15,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
+// exitLogLines is the number of lines of its log that are reported when an instance exits.
+const exitLogLines = 20
+
 // instance tracks one process from launch until cleanup. Its state transitions are:
 //
 //	starting → live ⇄ unhealthy
@@ -84,7 +87,7 @@ func (sv *supervisor) awaitExit(inst *instance) {
 func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	exit = sv.launcher.sandbox.checkOOM(&inst.rec, exit)
 	status := exit.String()
-	lines := inst.output.LastLines(20)
+	lines := inst.output.LastLines(exitLogLines)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	inst.state, inst.exitStatus, inst.lastLines = fleet.InstanceExited, status, lines
@@ -132,8 +135,12 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
 	}
 	if err := sv.launcher.cleanup(inst.rec); err != nil {
-		sv.log.Error("cannot remove an instance's directory", "instance", inst.rec.ID, "error", err)
+		sv.log.Error("cannot clean up after an instance", "instance", inst.rec.ID, "error", err)
+		return // only the record identifies its container and cgroup
 	}
+	lock := sv.slotFileLock(inst.slotID()) // waits for recordAnnounced
+	lock.Lock()
+	defer lock.Unlock()
 	if err := sv.dir.Remove(instanceFile(inst.rec.ID)); err != nil {
 		sv.log.Error("cannot remove an instance's record", "instance", inst.rec.ID, "error", err)
 	}

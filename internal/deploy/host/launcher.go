@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -43,7 +44,7 @@ const (
 type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
-	hostID      string // the state directory's random ID
+	userDir     *users.InstancesDir
 	processes   driver.Driver
 	sandbox     *sandbox
 	containers  *container.Driver
@@ -111,10 +112,10 @@ func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 	if user == nil {
 		return l.dir.Path(dirWork, id), nil
 	}
-	if err := process.MakeUserInstancesDir(l.cfg.UserDir); err != nil {
+	if err := l.userDir.Create(); err != nil {
 		return "", err
 	}
-	return l.cfg.UserDir + "/" + id, nil
+	return filepath.Join(l.userDir.Path, id), nil
 }
 
 // start creates a recorded instance's files and starts it. The caller must call cleanup eventually,
@@ -132,7 +133,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if spec.Record, err = json.Marshal(inst.rec); err != nil {
 		return err
 	}
-	if err := cmp.Or(os.Mkdir(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
+	if err := cmp.Or(fsutil.MkdirExact(spec.Dir, 0o711), os.Mkdir(spec.StateDir, 0o700)); err != nil {
 		return fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
 	if err := l.installFiles(ctx, &spec, secretValues.Files); err != nil {
@@ -193,8 +194,13 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 
 // removeOrphanedFiles deletes the directories and logs of instances that are not in knownIDs.
 func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
-	var errs []error
-	for _, dir := range []string{l.dir.Path(dirWork), l.dir.Path(dirLogs), l.cfg.UserDir} {
+	dirs := []string{l.dir.Path(dirWork), l.dir.Path(dirLogs)}
+	err := l.userDir.Open()
+	if err == nil {
+		dirs = append(dirs, l.userDir.Path)
+	}
+	errs := []error{fsutil.IgnoreNotExist(err)}
+	for _, dir := range dirs {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
 			errs = append(errs, fsutil.IgnoreNotExist(err))
@@ -206,22 +212,21 @@ func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
 			}
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("cannot remove the files of old instances: %w", err)
-	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // removeTree is like os.RemoveAll, but also removes read-only directories.
 func removeTree(dir string) error {
-	if os.RemoveAll(dir) == nil {
-		return nil
+	// Root needs no permissions, and must not change any: another process of the instance's user could
+	// replace a directory with a link during the walk.
+	if err := os.RemoveAll(dir); err == nil || os.Geteuid() == 0 {
+		return err
 	}
-	werr := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
+	_ = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
-			return os.Chmod(path, 0o700)
+			_ = os.Chmod(path, 0o700)
 		}
-		return nil // RemoveAll reports unreadable entries
+		return nil // RemoveAll reports what remains inaccessible
 	})
-	return errors.Join(werr, userns.RemoveAll(dir))
+	return userns.RemoveAll(dir)
 }

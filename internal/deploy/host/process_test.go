@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -170,9 +171,7 @@ func TestRestart_BacksOff(t *testing.T) {
 	if inst.GetExitStatus() != "exit status 3" || !strings.Contains(strings.Join(inst.GetLastLines(), "\n"), "fatal error") {
 		t.Errorf("unexpected exit status %q or last lines %q", inst.GetExitStatus(), inst.GetLastLines())
 	}
-	if left := host.Zombies(os.Getpid()); len(left) != 0 {
-		t.Errorf("zombies %v are left", left)
-	}
+	waitFor(t, "all shims are reaped", func() bool { return len(host.Zombies(os.Getpid())) == 0 })
 }
 
 func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
@@ -258,9 +257,8 @@ func TestShutdown_KeepInstancesAllowsAdoption(t *testing.T) {
 	}
 	shim := host.ShimOf(int(first.GetPid()))
 	restarted.shutdown(t)
-	// The shim is a child of the test process, and the first host no longer reaps it.
-	if _, err := syscall.Wait4(shim, nil, 0, nil); err != nil {
-		t.Error(err)
+	if _, err := process.Stat(shim); err == nil {
+		t.Error("the shim was not reaped")
 	}
 }
 

@@ -21,7 +21,7 @@ const (
 func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.recordAnnounced(inst.rec) })
+	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.recordAnnounced(inst) })
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
@@ -61,8 +61,12 @@ func (sv *supervisor) probeHostNames(inst *instance) []string {
 }
 
 // recordAnnounced saves that gateways may know about the instance, before any can hold its credits.
-func (sv *supervisor) recordAnnounced(r instanceRecord) {
-	if r.Announced {
+func (sv *supervisor) recordAnnounced(inst *instance) {
+	lock := sv.slotFileLock(inst.slotID())
+	lock.Lock()
+	defer lock.Unlock()
+	r := inst.rec
+	if r.Announced || isClosed(inst.done) { // the record of an exited instance may have been removed
 		return
 	}
 	r.Announced = true

@@ -3,13 +3,13 @@ package host
 import (
 	"cmp"
 	"fmt"
-	"os/exec"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
@@ -22,13 +22,14 @@ type sandbox struct {
 	cgroups        *cgroup.Hierarchy // nil if limits cannot be enforced
 	noLimitsReason string
 	memoryBytes    int64
-	hasRunc        bool
+	runsContainers bool
 	oomKills       prometheus.Counter
 }
 
 func newSandbox(cfg Config, usersDir string) *sandbox {
 	s := &sandbox{
-		memoryBytes: cmp.Or(cfg.MemoryBytes, physicalMemory()),
+		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
+		runsContainers: container.CheckRuntime() == nil,
 		oomKills: prometheus.NewCounter(prometheus.CounterOpts{
 			Name:        "fairlead_host_oom_kills_total",
 			Help:        "Instances that were killed for exceeding their memory limit.",
@@ -41,8 +42,7 @@ func newSandbox(cfg Config, usersDir string) *sandbox {
 	if cfg.UIDFirst != 0 {
 		s.users = &users.Allocator{Dir: usersDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
 	}
-	_, err := exec.LookPath("runc")
-	s.hasRunc = err == nil
+	var err error
 	if s.cgroups, err = cgroup.Detect(); err != nil {
 		s.noLimitsReason = err.Error()
 	}
@@ -58,7 +58,7 @@ func physicalMemory() int64 {
 
 // describe adds the properties of the host that placement considers to c, and returns c.
 func (s *sandbox) describe(c *pb.HostCapacity) *pb.HostCapacity {
-	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = s.memoryBytes, s.noLimitsReason, !s.hasRunc
+	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = s.memoryBytes, s.noLimitsReason, !s.runsContainers
 	return c
 }
 

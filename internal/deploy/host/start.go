@@ -27,10 +27,12 @@ func (sv *supervisor) startInstance(s *slot) {
 	if statedir.IsDiskFull(err) {
 		sv.dir.Ballast.Shrink(err) // free space for the next attempt
 	}
-	if err == nil && previous != nil {
-		if err := inst.output.Inherit(previous.output, previous.detail, launched); err != nil {
-			sv.log.Warn("cannot preserve the previous process's log", "slot", s.id(), "error", err)
-		}
+	if err != nil {
+		inst.state, inst.detail = fleet.InstanceExited, inst.redactor.Redact(err.Error())
+		inst.hostError = !errors.Is(err, errcode.Invalid)
+		inst.lastLines = inst.output.LastLines(reportedLogLines)
+	} else if previous != nil {
+		sv.inheritLog(inst, previous, launched)
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -39,10 +41,7 @@ func (sv *supervisor) startInstance(s *slot) {
 	sv.renewTokenLocked(inst, s.rec.Assignment)
 	sv.pending.markChangedLocked(inst)
 	if err != nil {
-		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
-		inst.state, inst.detail = fleet.InstanceExited, err.Error()
-		inst.hostError = !errors.Is(err, errcode.Invalid)
-		inst.lastLines = inst.output.LastLines(reportedLogLines)
+		sv.log.Error("cannot start an instance", "slot", s.id(), "error", inst.detail)
 		close(inst.done)
 		sv.credits.RecordExit(r.ID, inst.rec.Port, false)
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)
@@ -59,6 +58,16 @@ func (sv *supervisor) startInstance(s *slot) {
 	}
 	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", inst.rec.Pid, "port", inst.rec.Port)
 	sv.startMonitoring(inst)
+}
+
+// inheritLog begins a new instance's log with the end of its failed predecessor's.
+func (sv *supervisor) inheritLog(inst, previous *instance, launched time.Time) {
+	sv.mu.Lock()
+	failure := previous.detail // it may still be stopping
+	sv.mu.Unlock()
+	if err := inst.output.Inherit(previous.output, failure, launched); err != nil {
+		sv.log.Warn("cannot preserve the previous process's log", "slot", inst.slotID(), "error", err)
+	}
 }
 
 // lastFailedInstance returns the latest instance of the slot's revision that crashed or failed a check, or

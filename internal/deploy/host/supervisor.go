@@ -32,7 +32,7 @@ type supervisor struct {
 	slotWorkers sync.WaitGroup  // one goroutine per slot
 	workers     sync.WaitGroup  // goroutines of instances
 
-	slotFileLocks [64]sync.Mutex // order the writes of each slot's record; taken before mu
+	slotFileLocks [64]sync.Mutex // order the writes of a slot's and its instances' records; taken before mu
 	seed          maphash.Seed   // hashes slot IDs to slotFileLocks
 
 	mu               sync.Mutex

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
@@ -36,6 +37,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("this test starts a process as another user: run it as root")
 	}
+	defer syscall.Umask(syscall.Umask(0o077)) // must not lock the user out of its own directories
 	data := t.TempDir()
 	dir := filepath.Join(data, "host")
 	users := filepath.Join("/var/tmp", "fairlead-test-"+filepath.Base(filepath.Dir(data)))

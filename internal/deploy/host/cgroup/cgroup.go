@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 const (
@@ -96,8 +97,9 @@ func (h *Hierarchy) Group(instanceID string) (g Group) {
 // Create creates an empty group with the given limits. Swap counts toward the memory limit. The caller
 // must remove the group, even after an error.
 func (h *Hierarchy) Create(g Group, limits service.Resources) error {
-	for _, dir := range g {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
+	for _, dir := range slices.Concat(h.parents, g) {
+		// Runtimes such as the JVM read their limits, so the umask must not hide them.
+		if err := fsutil.MkdirExact(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 			return fmt.Errorf("cannot create a cgroup: %w", err)
 		}
 	}

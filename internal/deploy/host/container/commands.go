@@ -26,6 +26,9 @@ func toolPath(name string) string {
 	return ""
 }
 
+// CheckRuntime returns [errcode.Invalid] if a program that all containers need is not installed.
+func CheckRuntime() error { return requireTools("runc", "nsenter") }
+
 func requireTools(names ...string) error {
 	for _, name := range names {
 		if toolPath(name) == "" {

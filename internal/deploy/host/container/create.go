@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // The shim runs this program under creatorName, in the bundle directory, with a [bundle] at
@@ -101,7 +102,7 @@ func (b *bundle) writeFiles() error {
 		errs = append(errs, os.WriteFile(name, []byte(content), 0o644))
 	}
 	for i := range b.EmptyDirs {
-		errs = append(errs, os.Mkdir(emptyDirName(i), 0o777), os.Chmod(emptyDirName(i), 0o777))
+		errs = append(errs, fsutil.MkdirExact(emptyDirName(i), 0o777))
 	}
 	return cmp.Or(errs...)
 }

@@ -45,6 +45,9 @@ const (
 // startPullTimeout limits how long Start waits for an image. The download continues afterwards.
 const startPullTimeout = time.Minute
 
+// deleteTimeout keeps a hung runc from blocking the restart of an instance.
+const deleteTimeout = time.Minute
+
 // Driver implements [driver.Driver] for templates with an image.
 type Driver struct {
 	Images *imagecache.Cache
@@ -69,7 +72,7 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
 }
 
 func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Image, error) {
-	if err := requireTools("runc", "nsenter"); err != nil {
+	if err := CheckRuntime(); err != nil {
 		return imagecache.Image{}, err
 	}
 	img, err := d.Images.Get(ctx, t.Container, func(ctx context.Context) (image.Credentials, error) {
@@ -166,7 +169,9 @@ func deleteContainer(ref driver.Ref) error {
 		return fsutil.IgnoreNotExist(err)
 	}
 	args := runcCommand(ref, "delete", "--force", runtimeID(ref))
-	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+	ctx, cancel := context.WithTimeout(context.Background(), deleteTimeout)
+	defer cancel()
+	if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot delete container %s: %w: %s", ref.ID, err, bytes.TrimSpace(out))
 	}
 	return nil

@@ -5,14 +5,15 @@ package process
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -100,10 +101,25 @@ func (d *Driver) installArtifact(ctx context.Context, spec driver.Spec) (string,
 		return cached, err
 	}
 	path := filepath.Join(spec.Dir, "program")
-	if err := cmp.Or(statedir.CopyFile(cached, path, 0), os.Chmod(path, 0o755)); err != nil {
+	if err := copyExecutable(cached, path, spec.User); err != nil {
 		return "", fmt.Errorf("cannot copy an artifact: %w", err)
 	}
 	return path, nil
+}
+
+// copyExecutable creates a copy of a file that only user can read and run.
+func copyExecutable(from, to string, user *driver.User) error {
+	src, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	dst, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o500)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(dst, src)
+	return errors.Join(err, dst.Chown(int(user.Credential.Uid), int(user.Credential.Gid)), dst.Close())
 }
 
 // makeDir creates a directory that only user can access.

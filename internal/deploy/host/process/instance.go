@@ -32,7 +32,7 @@ type Instance struct {
 	ref    driver.Ref
 	status shim.Status
 	conn   *shimConn   // nil if the shim had exited before Attach
-	child  *os.Process // the shim; nil if an earlier host process started it
+	child  *os.Process // the shim; nil if it is not a child of this process
 
 	mu              sync.Mutex
 	socket          *instanceSocket // nil unless the last check found it
@@ -80,7 +80,11 @@ func Attach(ref driver.Ref) (*Instance, error) {
 	inst := &Instance{ref: ref, conn: conn}
 	if conn.call(ctx, shim.Request{Op: shim.OpWatch}, &inst.status) != nil {
 		conn.Close()
-		inst = &Instance{ref: ref}
+		return &Instance{ref: ref}, nil
+	}
+	// If an earlier host in this process started the shim, no other process can reap it.
+	if p, err := Stat(inst.status.ShimPID); err == nil && p.Parent == os.Getpid() {
+		inst.child, _ = os.FindProcess(p.PID) // never fails on Unix
 	}
 	return inst, nil
 }
@@ -89,10 +93,10 @@ func Attach(ref driver.Ref) (*Instance, error) {
 // if it is not running.
 func ReadRecord(stateDir string) ([]byte, error) {
 	inst, err := Attach(driver.Ref{ID: filepath.Base(stateDir), StateDir: stateDir})
-	if err != nil {
+	if err != nil || inst.conn == nil {
 		return nil, err
 	}
-	defer inst.release()
+	defer inst.conn.Close()
 	return inst.status.Record, nil
 }
 

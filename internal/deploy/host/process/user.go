@@ -49,23 +49,3 @@ func LookupUser(name string) (*driver.User, error) {
 	}
 	return &driver.User{Name: u.Username, Home: u.HomeDir, Credential: cred}, nil
 }
-
-// MakeUserInstancesDir creates the parent directory for instances that run as other users, who can only
-// traverse it. It rejects an existing directory with a different owner.
-func MakeUserInstancesDir(dir string) error {
-	if err := os.Mkdir(dir, 0o711); err != nil && !errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("cannot create the directory for instance files: %w", err)
-	}
-	st, err := os.Lstat(dir)
-	if err != nil {
-		return fmt.Errorf("cannot inspect the directory for instance files: %w", err)
-	}
-	sys, ok := st.Sys().(*syscall.Stat_t)
-	if !ok || !st.IsDir() || sys.Uid != uint32(os.Geteuid()) {
-		return fmt.Errorf("cannot use %s for instance files: not a directory owned by the host's user", dir)
-	}
-	if err := os.Chmod(dir, 0o711); err != nil {
-		return fmt.Errorf("cannot set the permissions of the directory for instance files: %w", err)
-	}
-	return nil
-}

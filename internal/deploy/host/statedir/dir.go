@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -86,22 +85,4 @@ func (d *Dir) Remove(name string) error {
 		return fmt.Errorf("cannot remove %s: %w", name, err)
 	}
 	return fsutil.SyncDir(filepath.Dir(d.Path(name)))
-}
-
-// CopyFile copies a file from the given offset onward, without syncing it.
-func CopyFile(srcPath, dstPath string, offset int64) error {
-	src, err := os.Open(srcPath)
-	if err != nil {
-		return err
-	}
-	defer src.Close()
-	dst, err := os.OpenFile(dstPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, serr := src.Seek(offset, io.SeekStart)
-	if serr == nil {
-		_, serr = io.Copy(dst, src)
-	}
-	return errors.Join(serr, dst.Close())
 }

@@ -3,6 +3,7 @@
 package users
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
 // Allocator assigns IDs from a range. A service's ID is derived from its name, so it is the same on
@@ -61,8 +63,9 @@ func (a Allocator) claim(id, service string) (bool, error) {
 	if userErr == nil || groupErr == nil {
 		return false, nil // one of the machine's own accounts
 	}
-	if err := os.Symlink(service, link); !errors.Is(err, fs.ErrExist) {
-		return err == nil, err
+	err := os.Symlink(service, link)
+	if errors.Is(err, fs.ErrExist) {
+		return a.claim(id, service) // a concurrent call claimed it
 	}
-	return a.claim(id, service) // a concurrent call claimed it
+	return err == nil, cmp.Or(err, fsutil.SyncDir(a.Dir))
 }

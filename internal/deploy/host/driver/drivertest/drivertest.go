@@ -20,8 +20,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // Config describes the driver under test.
@@ -132,6 +134,9 @@ func testAdoptRunning(f *fixture) {
 	}
 	f.must(f.Terminate())
 	f.wantExit(driver.Exit{Code: 7})
+	if slices.Contains(shim.Children(os.Getpid()), shimPID) {
+		f.t.Error("the shim was not reaped")
+	}
 }
 
 func testAdoptExited(f *fixture) {
@@ -162,10 +167,7 @@ func testShimKilled(f *fixture, hostDown bool) {
 }
 
 func testListening(f *fixture) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	f.must(err)
-	f.must(l.Close())
-	f.spec.Addr = netip.MustParseAddrPort(l.Addr().String())
+	f.spec.Addr = netip.MustParseAddrPort(porttest.Free(f.t))
 	f.spec.Env["PORT"] = strconv.Itoa(int(f.spec.Addr.Port()))
 	f.must(f.start(append([]string{"sh", "-c", `trap '"$@"' USR1; ` + idle, "sh"}, f.cfg.Server...)...))
 	f.awaitLine("ready")
