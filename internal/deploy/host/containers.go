@@ -7,8 +7,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 )
 
 // containerIdentityDir is where a container finds its service's certificate.

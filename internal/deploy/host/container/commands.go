@@ -5,11 +5,11 @@ import (
 	"os"
 	"os/exec"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/portforward"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/portforward"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 

@@ -17,10 +17,10 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"

@@ -17,11 +17,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/imagecache"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver/drivertest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"

@@ -23,7 +23,7 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/v1/random"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"

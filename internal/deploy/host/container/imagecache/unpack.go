@@ -12,7 +12,7 @@ import (
 
 	"github.com/opencontainers/umoci/oci/layer"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
