@@ -28,7 +28,7 @@ func (cmd *secretSetRegistryCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return setSecret(c, cl, cmd.Name, service.SecretValues{image.SecretKey: creds})
+	return setSecret(c, cl, cmd.Name, service.SecretValues{service.PullSecretKey: creds})
 }
 
 // shortImage abbreviates the digest in an image reference.

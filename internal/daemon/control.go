@@ -124,10 +124,14 @@ func (c *controlRole) openKeyring(ctx context.Context) error {
 	if c.opts.SecretKey.Replace {
 		return c.keyring.Replace(ctx)
 	}
-	if err := c.keyring.Check(ctx); err != nil {
-		c.p.log.Error("secrets are unavailable on this replica", "error", err, "hint", errcode.HintOf(err))
-	}
+	c.logKeyError(ctx)
 	return nil
+}
+
+func (c *controlRole) logKeyError(ctx context.Context) {
+	if err := c.keyring.Check(ctx); errors.Is(err, errcode.NeedsOperator) {
+		c.p.log.Error("secrets and ACME are unavailable on this replica", "error", err, "hint", errcode.HintOf(err))
+	}
 }
 
 func (c *controlRole) openBucket() error {

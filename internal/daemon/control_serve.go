@@ -97,8 +97,8 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 	return nil
 }
 
-// runMaintenance periodically renews credentials. On the leader, it also garbage-collects artifacts
-// and join tokens.
+// runMaintenance periodically renews credentials and checks the secret key. On the leader, it also
+// garbage-collects artifacts, ACME records and join tokens.
 func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
@@ -114,6 +114,7 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 			continue // the operator credential may need replacing
 		case <-tick.C:
 		}
+		c.logKeyError(ctx) // another replica may have created the key since startup
 		if !c.elector.Leading() {
 			continue
 		}

@@ -46,18 +46,11 @@ func (c *Controller) Alerts() []alert.Alert {
 }
 
 // ServiceAlerts returns the active alerts of one service.
-func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
+func (c *Controller) ServiceAlerts(name string) []alert.Alert {
 	if message := c.NeedsOperator(name); message != "" {
-		out = append(out, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}})
+		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
 	}
-	if t := c.currentTerm(); t != nil {
-		for _, r := range t.cache.snapshot(name).ActiveRevisions() {
-			if r.Value.Template.Resources.Limited() {
-				out = append(out, service.LimitWarnings(r.Value, t.cluster.clusterState())...)
-			}
-		}
-	}
-	return out
+	return nil
 }
 
 // details holds the machine-readable fields of an alert or step result, such as "host".

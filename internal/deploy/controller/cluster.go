@@ -65,6 +65,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 		v := c.verdicts.Lookup(service, instance)
 		return !v.Ready || v.NoEvidence
 	}
+	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
 	unhealthy := sync.OnceValue(w.UnhealthyHosts)
 	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
 	w.GatewayByHost = c.timers.refreshHostContacts(w.Gateways)

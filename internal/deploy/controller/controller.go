@@ -153,12 +153,12 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 }
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations and UnhealthyReason. It does nothing unless this replica is the leader.
+// Reservations, Shortage and UnhealthyReason. It does nothing unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
 		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
-		w.Reservations = own.Reservations
+		w.Reservations, w.Shortage = own.Reservations, own.Shortage
 	}
 }
 

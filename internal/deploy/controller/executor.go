@@ -91,6 +91,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.housekeeper.releaseHostNames(ctx)
 	case service.WorkAdopt:
 		return e.housekeeper.advanceSagaGeneration(ctx, work)
+	case service.WorkReplaceLost:
+		return e.repair.replaceLost(ctx, work)
 	case service.WorkMoveWarm:
 		return e.repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -59,4 +60,24 @@ func (c *cluster) reserveMemory(ctx context.Context, s *service.Snapshot, staged
 		}
 	}
 	return release, nil
+}
+
+// replaceLost stores new slots for the lost instances that fit on other hosts. The next repair finds
+// them missing and starts them.
+func (rp *repairer) replaceLost(ctx context.Context, work service.Work) error {
+	s := rp.op.snapshot()
+	rev := s.Revision(work.Revision)
+	var n int
+	if rev.Value, n = rev.Value.ReplaceLost(rp.op.clusterState()); n == 0 {
+		return nil
+	}
+	replaced := alert.New("LostInstancesReplaced", "replacing instances because {cause}", work.Reason)
+	staged := []any{putRevision(rev), rp.op.serviceEventWrite("repair", replaced)}
+	release, err := rp.op.cluster.reserveMemory(ctx, s, staged)
+	if err != nil {
+		return err
+	}
+	defer release()
+	_, err = rp.op.commit(ctx, staged...)
+	return err
 }

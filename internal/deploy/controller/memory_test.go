@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 const gibibyte = 1 << 30
@@ -87,5 +89,67 @@ func TestPlacement_ExclusiveHandoverReusesMemory(t *testing.T) {
 			r.deployLimited("hello", fmt.Sprint("v", i), 2, service.HandoverExclusive)
 			r.awaitServing(time.Minute, "hello", fmt.Sprintf("hello-%05d", i))
 		}
+	})
+}
+
+// withThreeGibibyteHosts runs a test with four instances, so that each host has room for one more.
+func withThreeGibibyteHosts(t *testing.T, test func(*fixture, *controller.Controller)) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", 3*gibibyte)
+		r.hosts.SetMemory("b", 3*gibibyte)
+		c := r.start(options{})
+		r.deployLimited("hello", "v1", 4, "")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		test(r, c.Controller)
+	})
+}
+
+func TestPlacement_ReplacesLostInstancesThatFit(t *testing.T) {
+	for name, instances := range map[string]int{"steady": 4, "oversized scale": 50} {
+		t.Run(name, func(t *testing.T) {
+			withThreeGibibyteHosts(t, func(r *fixture, c *controller.Controller) {
+				r.write("hello", func(d *service.Desired) { d.Instances = instances })
+				r.hosts.PowerOff("b")
+				r.within(time.Minute, "one is replaced", func() bool { return r.liveOn("a", "hello-00001") == 3 })
+				var w service.ClusterState
+c.AssessHosts(&w)
+if got := w.ShortageAlerts("hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
+					t.Errorf("alerts = %v, want PlacementBlocked", got)
+				}
+				r.hosts.SetMemory("a", 4*gibibyte)
+				r.within(time.Minute, "both are replaced", func() bool { return r.liveOn("a", "hello-00001") == 4 })
+			})
+		})
+	}
+}
+
+func TestPlacement_BlockedDrainIsReportedAndAllowsRepairs(t *testing.T) {
+	withThreeGibibyteHosts(t, func(r *fixture, c *controller.Controller) {
+		r.hosts.StartShutdown("b")
+		time.Sleep(promptly)
+		w := service.ClusterState{Hosts: map[string]fleet.HostState{}}
+		for _, h := range r.hosts.States() {
+			w.Hosts[h.Name] = h
+		}
+		c.AssessHosts(&w)
+		if got := w.DrainStatus("b"); got.Reason != "DrainBlocked" {
+			t.Errorf("drain status = %v, want DrainBlocked", got)
+		}
+		r.hosts.Forget("a")
+		r.within(time.Minute, "missing instances start", func() bool { return r.liveOn("a", "hello-00001") == 2 })
+	})
+}
+
+func TestPlacement_StandbyRevisionDoesNotBlockDrain(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetMemory("a", 3*gibibyte)
+		r.hosts.SetMemory("b", 3*gibibyte)
+		r.start(options{warm: time.Hour})
+		for i := 1; i <= 2; i++ {
+			r.deployLimited("hello", fmt.Sprint("v", i), 2, "")
+			r.awaitServing(10*time.Second, "hello", fmt.Sprintf("hello-%05d", i))
+		}
+		r.hosts.StartShutdown("b")
+		r.within(time.Minute, "the host is empty", func() bool { return r.released("b") == "release empty" })
 	})
 }

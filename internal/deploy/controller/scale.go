@@ -43,20 +43,18 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	n := s.EffectiveDesired().Instances
 	added, left := 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
-	for _, rev := range s.ActiveRevisions() {
+	resized, err := s.ResizeActive(w)
+	if err != nil {
+		return sc.reportPlacementError(ctx, r, err)
+	}
+	for i, rev := range s.ActiveRevisions() {
 		for _, slot := range rev.Value.SlotsOnLostHosts(w) {
 			gone[slot.Host] = true
 		}
 		for _, slot := range rev.Value.SlotsOnDrainingHosts(w) {
 			drains[slot.Host] = true
 		}
-		placed, err := rev.Value.Resize(n, w)
-		if err != nil {
-			return sc.reportPlacementError(ctx, r, err)
-		}
-		if placed.Template.Resources.ReservedMemory() > 0 {
-			w.Reservations().Set(placed, false) // the next revision must not use the same memory
-		}
+		placed := resized[i]
 		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
 			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
 		}

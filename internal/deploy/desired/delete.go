@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -35,6 +36,14 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 
 // DeleteRevision deletes the record of a revision that is neither running nor referenced.
 func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string) error {
+	if err := naming.CheckServiceName(r.Service); err != nil {
+		return err
+	}
+	revisions, err := w.State.Revisions(ctx, r.Service)
+	if err != nil {
+		return err
+	}
+	revision = service.ResolveAlias(revisions, revision)
 	return retryOnConflict(func() error {
 		if _, _, err := w.State.Desired(ctx, r.Service); err != nil {
 			return err

@@ -14,9 +14,6 @@ func (w *Writer) pinImage(ctx context.Context, t *service.Template) (err error) 
 	if !t.IsContainer() || c.Digest != "" {
 		return nil
 	}
-	if err := t.Validate(); err != nil {
-		return err
-	}
 	var creds image.Credentials
 	if c.PullSecret != "" {
 		if creds, err = w.Secrets.PullCredentials(ctx, c.PullSecret); err != nil {

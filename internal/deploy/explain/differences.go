@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -122,9 +123,10 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	short := func(reason alert.Reason, template string, values ...any) {
 		out = append(out, e.liveCountLine(reason, r).Append(" "+template, values...))
 	}
+	blocked := cmp.Or(e.cluster.CheckCapacity(), e.stored.Shortage(e.cluster))
 	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.MissingSlots(e.cluster); {
-	case draining >= 0 && e.cluster.CheckCapacity() != nil:
-		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, e.cluster.CheckCapacity())
+	case draining >= 0 && blocked != nil:
+		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, blocked)
 	case draining >= 0:
 		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
 	case e.countLiveSlots(r) == len(r.Slots):

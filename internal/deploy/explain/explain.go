@@ -51,7 +51,7 @@ func Explain(input Input) Report {
 		{"processes", e.describeProcesses()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.OtherAlerts)},
+		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 

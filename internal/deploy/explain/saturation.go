@@ -6,7 +6,17 @@ import (
 )
 
 // SaturationAlerts reports the limits that a deployed service has reached at reachable gateways.
-func SaturationAlerts(name string, gateways []service.KnownGateway) (out alert.List) {
+func SaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+	return saturationAlerts(name, gateways, "Run `fairlead scale {service} N`", "deploy")
+}
+
+// ExternalSaturationAlerts is like [SaturationAlerts] for a service that Fairlead does not deploy.
+func ExternalSaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+	return saturationAlerts(name, gateways, "Register more instances of {service}", "expose it")
+}
+
+// saturationAlerts completes its advice with how to add instances and how to change the concurrency.
+func saturationAlerts(name string, gateways []service.KnownGateway, scale, configure string) (out alert.List) {
 	var requests, upgrades []string
 	queued := 0
 	for _, g := range gateways {
@@ -22,15 +32,25 @@ func SaturationAlerts(name string, gateways []service.KnownGateway) (out alert.L
 	}
 	if len(requests) > 0 {
 		out.Add("ConcurrencySaturated", "Instances are at their concurrency limit. Queued requests: {requests} (at {gateways}). "+
-			"Run `fairlead scale {service} N`, or deploy with a higher --concurrency.", queued, requests, name)
+			scale+", or "+configure+" with a higher --concurrency.", queued, requests, name)
 	}
 	if len(upgrades) > 0 {
 		out.Add("UpgradesSaturated", "Instances are at their limit of WebSockets, so new ones are rejected (at {gateways}). "+
-			"Run `fairlead scale {service} N`, or restart the gateways with a higher --max-upgrades.", upgrades, name)
+			scale+", or restart the gateways with a higher --max-upgrades.", upgrades, name)
 	}
 	return out
 }
 
+// saturation reports a lack of capacity on hosts or in instances.
 func (e *explainer) saturation() alert.List {
-	return SaturationAlerts(e.stored.Service, e.cluster.Gateways)
+	name := e.stored.Service
+	return append(e.cluster.ShortageAlerts(name), SaturationAlerts(name, e.cluster.Gateways)...)
+}
+
+// unenforcedLimits is never the report's summary: it can last forever, and would hide other problems.
+func (e *explainer) unenforcedLimits() (out alert.List) {
+	for _, r := range e.stored.ActiveRevisions() {
+		out = append(out, service.LimitWarnings(r.Value, e.cluster)...)
+	}
+	return out
 }

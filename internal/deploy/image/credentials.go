@@ -13,9 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// SecretKey is the key under which a pull secret holds its [Credentials], as in Kubernetes.
-const SecretKey = ".dockerconfigjson"
-
 const credentialsHint = "set the pull secret with `fairlead secret set-registry`"
 
 // Credentials is the content of a Docker config.json file. If it is nil, the Docker or Podman

@@ -5,6 +5,7 @@ package policy
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -60,6 +61,17 @@ func (p Policy) Attributes() view.Attributes {
 		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels,
 		Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
 	}
+}
+
+// WithoutDeployedFields returns p as it is stored for a deployed service, which takes its protocol and
+// labels from its deployment. It returns a [*naming.InputError] if they differ from those in effective.
+func (p Policy) WithoutDeployedFields(service string, effective Policy) (Policy, error) {
+	if p.Protocol != effective.Protocol || len(p.Labels) > 0 && !maps.Equal(p.Labels, effective.Labels) {
+		return p, naming.Invalidf("omit them here, and use `fairlead deploy "+service+"` with --protocol or --label",
+			"service %s takes its protocol and labels from its deployment", service)
+	}
+	p.Protocol, p.Labels = view.HTTP, nil
+	return p, nil
 }
 
 // Policy converts g to its internal form, with the minimum healthy fraction in thousandths.

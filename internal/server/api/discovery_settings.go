@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"maps"
 	"time"
 
 	"connectrpc.com/connect"
@@ -17,7 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // GetContract returns a service's health contract.
@@ -91,12 +89,12 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	if deployed {
-		if req.Msg.GetPolicy().GetProtocol() != "" && p.Protocol != effective.Protocol ||
-			len(p.Labels) > 0 && !maps.Equal(p.Labels, effective.Labels) {
-			return nil, errcode.New(errcode.Invalid, "omit them here, and use `fairlead deploy "+r.Service+"` with --protocol or --label",
-				"service %s takes its protocol and labels from its deployment", r.Service)
+		if req.Msg.GetPolicy().GetProtocol() == "" {
+			p.Protocol = effective.Protocol
 		}
-		p.Protocol, p.Labels = view.HTTP, nil
+		if p, err = p.WithoutDeployedFields(r.Service, effective); err != nil {
+			return nil, err
+		}
 	}
 	if err := a.settings.SetPolicy(ctx, r, p, req.Msg.GetForce()); err != nil {
 		return nil, err

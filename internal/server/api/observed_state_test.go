@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -9,10 +10,12 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // seedServing stores a serving revision with one active and one leaving slot on h1.
@@ -128,6 +131,54 @@ func TestStatus_ReportsSaturation(t *testing.T) {
 			if got := w.status().Alerts; len(got) == 0 || got[len(got)-1].GetReason() != reason {
 				t.Errorf("alerts = %v, want %s", got, reason)
 			}
+		}
+	})
+}
+
+func TestExplain_ReportsSaturationOfExposedService(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		var tx records.Tx
+		tx.Put(exposure.Kind, "legacy", 0, exposure.Exposure{Service: "legacy", External: true})
+		if err := tx.Commit(w.ctx, w.st); err != nil {
+			t.Fatal(err)
+		}
+		g := w.gatewayAt("gw-a", 1)
+		g.Saturated = map[string]routing.Saturation{"legacy": {Requests: true}}
+		w.gateways = []routing.GatewayState{g}
+		resp, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "legacy"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := resp.Msg.Sections; len(got) == 0 || got[0].Lines[0].GetReason() != "ConcurrencySaturated" {
+			t.Errorf("sections = %v, want ConcurrencySaturated", got)
+		}
+	})
+}
+
+func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		r, version, _, err := records.Get[service.Revision](w.ctx, w.st, service.KindRevision, "hello-00001")
+		r.Template.Resources.MilliCPU = 500
+		var tx records.Tx
+		tx.Put(service.KindRevision, r.Name, version, r)
+		if err := errors.Join(err, tx.Commit(w.ctx, w.st)); err != nil {
+			t.Fatal(err)
+		}
+		w.hosts = []fleet.HostState{hostWithSlots(true, 0)}
+		w.hosts[0].NoLimitsReason = "no cgroups"
+		resp, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "hello"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		unenforced := func(c *fairleadv1.Condition) bool { return c.GetReason() == "LimitsNotEnforced" }
+		actions := resp.Msg.Sections[len(resp.Msg.Sections)-1].Lines
+		if unenforced(resp.Msg.Summary) || !slices.ContainsFunc(actions, unenforced) {
+			t.Errorf("report = %v, want LimitsNotEnforced only among the actions", resp.Msg)
+		}
+		if got := w.status().Alerts; !slices.ContainsFunc(got, unenforced) {
+			t.Errorf("alerts = %v, want LimitsNotEnforced", got)
 		}
 	})
 }

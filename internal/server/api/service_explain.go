@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -25,7 +26,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		return nil, err
 	}
 	if s.Empty() && a.state.GatewayWithOrphanedRoute(name) == "" {
-		return respond(a.explainExternal(ctx, name))
+		return respond(a.explainExternal(ctx, name, w.Gateways))
 	}
 	for i := range s.Sagas {
 		s.Sagas[i].Value.RetryAt = rollout.NextRetry(s.Sagas[i].Value, a.leader)
@@ -50,7 +51,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 }
 
 // explainExternal reports the reachability and health of a service that Fairlead does not deploy.
-func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairleadv1.ExplainServiceResponse, error) {
+func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways []service.KnownGateway) (*fairleadv1.ExplainServiceResponse, error) {
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
@@ -60,7 +61,8 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 	}
 	health := a.health.registeredHealth(name)
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
-	findings := slices.Concat(a.leader.ServiceAlerts(name), a.healthFindings(name, nil), a.deniedClientAlerts(ctx, name))
+	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
+		a.healthFindings(name, nil), a.deniedClientAlerts(ctx, name))
 	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}

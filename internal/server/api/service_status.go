@@ -66,7 +66,13 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	https := a.access.https(name)
 	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
 	out.Revisions = revisionsProto(revisions, catalog)
-	out.Alerts = append(out.Alerts, conditionsProto(explain.SaturationAlerts(name, cluster.Gateways))...)
+	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways))
+	for _, r := range revisions {
+		if catalog.Referenced(r.Name) {
+			limits = append(limits, service.LimitWarnings(r, cluster)...)
+		}
+	}
+	out.Alerts = append(out.Alerts, conditionsProto(limits)...)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)

@@ -114,10 +114,14 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		return alert.New("HostDrained", "Drain complete: the host runs no instances and accepts no new ones (reason: {cause}).", reason)
 	}
 	var counts []string
+	err := cs.CheckCapacity()
 	for _, name := range slices.Sorted(maps.Keys(running)) {
 		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
+		if err == nil && cs.Shortage != nil {
+			err = cs.Shortage(name)
+		}
 	}
-	if err := cs.CheckCapacity(); err != nil {
+	if err != nil {
 		return alert.New("DrainBlocked", "Draining is blocked ({cause}): {error}. Instances left per service: {instances}.", reason, err, counts)
 	}
 	return alert.New("HostDraining", "Moving instances to other hosts ({cause}). Instances left per service: {instances}.", reason, counts)

@@ -20,6 +20,7 @@ const (
 	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkReplaceLost = "replace-lost" // replace some of the instances on lost hosts
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
 	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record
@@ -89,7 +90,7 @@ func (p planner) nextWork() Work {
 	}
 	needs := ""
 	for _, next := range []func() Work{
-		p.planLostExclusive, p.planDeployAfterCleanup, p.planTrafficChange, p.planScale, p.planRestart, p.planMarkApplied,
+		p.planLostExclusive, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible, p.planReplaceLost, p.planRestart, p.planMarkApplied,
 		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()

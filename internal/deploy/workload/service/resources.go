@@ -93,11 +93,12 @@ func (res Reservation) addTo(bytesByHost map[string]int64) {
 type hostFilter struct {
 	cluster  *ClusterState
 	template Template
+	serving bool // the revision has been deployed successfully
 	reserved map[string]int64 // bytes that other revisions need, by host
 }
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
-	f := hostFilter{cluster: cs, template: r.Template, reserved: map[string]int64{}}
+	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, reserved: map[string]int64{}}
 	if r.Template.Resources.ReservedMemory() == 0 || cs.Reservations == nil {
 		return f
 	}
@@ -112,7 +113,14 @@ func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 
 // rejection returns why a host that has n of the revision's instances cannot take another, or "".
 func (f hostFilter) rejection(host string, n int) string {
+	if f.serving && f.lacksRuntime(host) {
+		return "no container runtime"
+	}
 	return cmp.Or(f.cluster.UnschedulableReason(host), f.memoryShortage(host, n))
+}
+
+func (f hostFilter) lacksRuntime(host string) bool {
+	return f.template.IsContainer() && f.cluster.Hosts[host].NoContainerRuntime
 }
 
 func (f hostFilter) memoryShortage(host string, n int) string {
@@ -126,10 +134,10 @@ func (f hostFilter) memoryShortage(host string, n int) string {
 }
 
 // penalty ranks hosts for placement; the lowest is preferred. A host without a container runtime is
-// the last resort rather than rejected, so that the deploy fails with that host's own explanation.
+// a new revision's last resort, so that the deploy fails with that host's own explanation.
 func (f hostFilter) penalty(host string) int {
 	switch h := f.cluster.Hosts[host]; {
-	case f.template.IsContainer() && h.NoContainerRuntime:
+	case f.lacksRuntime(host):
 		return 3
 	case f.template.Resources.Limited() && h.NoLimitsReason != "":
 		return 2

@@ -1,6 +1,11 @@
 package service
 
-import "testing"
+import (
+	"errors"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
 
 func TestGrow_PrefersCapableHosts(t *testing.T) {
 	cs := twoHosts()
@@ -43,5 +48,15 @@ func TestResources_RejectsInvalidLimits(t *testing.T) {
 		if (Template{Command: []string{"web"}, Resources: r}).Validate() == nil {
 			t.Errorf("%+v was accepted", r)
 		}
+	}
+}
+
+func TestGrow_ServingContainerNeedsRuntime(t *testing.T) {
+	h := fleet.HostState{Connected: true, Reported: true}
+	h.Name, h.NoContainerRuntime = "a", true
+	cs := &ClusterState{Hosts: map[string]fleet.HostState{"a": h}}
+	r := Revision{State: RevisionServing, Template: Template{Container: Container{Image: "web"}}}
+	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
+		t.Errorf("Grow = %v, want ErrNoCapacity", err)
 	}
 }

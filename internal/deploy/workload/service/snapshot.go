@@ -69,8 +69,10 @@ type ClusterState struct {
 	Draining map[string]bool
 	// Load is the number of processes on each host.
 	Load map[string]int
-	// Reservations returns the memory reserved on hosts, the same map at each call. It may be nil.
+	// Reservations returns the memory reserved on hosts. It may be nil.
 	Reservations func() Reservations
+	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
+	Shortage func(service string) error
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.

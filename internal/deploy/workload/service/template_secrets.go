@@ -62,10 +62,13 @@ func (v SecretValues) Validate() error {
 	return nil
 }
 
+// PullSecretKey is the key under which a pull secret holds its credentials, as in Kubernetes.
+const PullSecretKey = ".dockerconfigjson"
+
 // RegistryCredentials returns the Docker config.json file in the pull secret with the given name.
 func (v SecretValues) RegistryCredentials(name string) ([]byte, error) {
 	for _, key := range v.Keys() {
-		if len(v) == 1 || key == ".dockerconfigjson" || key == "config.json" {
+		if len(v) == 1 || key == PullSecretKey || key == "config.json" {
 			return v[key], nil
 		}
 	}

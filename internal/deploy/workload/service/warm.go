@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -19,7 +20,8 @@ func (p planner) planExpireWarm() Work {
 	return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the fast rollback window for " + c.Warm + " has expired"}
 }
 
-// planMoveWarm plans to move the revision kept for fast rollback off lost or draining hosts.
+// planMoveWarm plans to move the revision kept for fast rollback off lost or draining hosts, or to
+// release it if it fits nowhere else.
 func (p planner) planMoveWarm() Work {
 	r := p.snapshot.Revision(p.snapshot.Catalog.Value.Warm).Value
 	gone := r.SlotsOnLostHosts(p.cluster)
@@ -28,6 +30,9 @@ func (p planner) planMoveWarm() Work {
 	}
 	if len(gone) == 0 || p.hasUnfinishedSaga() {
 		return Work{}
+	}
+	if _, err := p.snapshot.RelocateWarm(p.cluster); errors.Is(err, ErrNoCapacity) {
+		return Work{Kind: WorkExpireWarm, Revision: r.Name, Reason: "no other host has room for " + r.Name}
 	}
 	reason := cmp.Or(p.cluster.DrainReason(gone[0].Host), "host lost")
 	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
