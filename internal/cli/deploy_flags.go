@@ -124,10 +124,10 @@ func (f environmentFlags) apply(t *service.Template) error {
 		if err != nil {
 			return naming.Invalidf("", "cannot read --env-file: %v", err)
 		}
-		values, err := godotenv.UnmarshalBytes(text)
-		if err != nil { // the error quotes the file, which may hold passwords
-			return naming.Invalidf("write one NAME=VALUE on each line, and close all quotes", "cannot parse %s", file)
-		}
+		values, err := parseEnvFile(file, text)
+		if err != nil {
+return err
+}
 		delete(values, "PORT") // usual in such files, but chosen by the host
 		maps.Copy(env, values)
 	}
@@ -145,6 +145,19 @@ func (f environmentFlags) apply(t *service.Template) error {
 		}
 	}
 	return nil
+}
+
+// parseEnvFile parses the text of the named .env file, without expanding variables.
+func parseEnvFile(name string, text []byte) (map[string]string, error) {
+	// Hide dollar signs from the parser, which would expand the rest of a password as a variable.
+	values, err := godotenv.Unmarshal(strings.ReplaceAll(string(text), "$", "\x00"))
+	if err != nil || slices.Contains(text, 0) { // err quotes the file, which may hold passwords
+		return nil, naming.Invalidf("write one NAME=VALUE on each line, and close all quotes", "cannot parse %s", name)
+	}
+	for key, value := range values {
+		values[key] = strings.ReplaceAll(value, "\x00", "$")
+	}
+	return values, nil
 }
 
 // editMap applies edits of the forms K=V and K- to m.

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -88,5 +89,17 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 		if ctr := req.GetTemplate().GetContainer(); ctr.GetImage() != "" && (ctr.GetDigest() == "") != (cmd.Program.Image != nil) {
 			t.Errorf("%s: image digest = %q, want it cleared only by --image", c.flags, ctr.GetDigest())
 		}
+	}
+}
+
+func TestDeployFlags_EnvFileKeepsDollarSigns(t *testing.T) {
+	const value = "pa$SWORD:$(PORT)"
+	file := filepath.Join(t.TempDir(), ".env")
+	if err := os.WriteFile(file, []byte("A="+value+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var got service.Template
+	if err := (environmentFlags{EnvFile: []string{file}}).apply(&got); err != nil || got.Env["A"] != value {
+		t.Errorf("A = %q, %v; want %q", got.Env["A"], err, value)
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/joho/godotenv"
-
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -65,13 +63,12 @@ func (cmd *secretSetCmd) readValues(stdin io.Reader) (service.SecretValues, erro
 		if err != nil {
 			return nil, err
 		}
-		// Hide dollar signs from the parser, which would expand the rest of a password as a variable.
-		vars, err := godotenv.Unmarshal(strings.ReplaceAll(string(text), "$", "\x00"))
-		if err != nil || slices.Contains(text, 0) { // err quotes the file
-			return nil, errcode.New(errcode.Invalid, "use KEY=VALUE lines", "cannot parse %s", cmd.FromEnvFile)
+		vars, err := parseEnvFile(cmd.FromEnvFile, text)
+		if err != nil {
+			return nil, err
 		}
 		for key, value := range vars {
-			values[key] = []byte(strings.ReplaceAll(value, "\x00", "$"))
+			values[key] = []byte(value)
 		}
 	} else if len(files) == 0 {
 		files = []string{"-"}
