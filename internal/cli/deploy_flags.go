@@ -126,8 +126,8 @@ func (f environmentFlags) apply(t *service.Template) error {
 		}
 		values, err := parseEnvFile(file, text)
 		if err != nil {
-return err
-}
+			return err
+		}
 		delete(values, "PORT") // usual in such files, but chosen by the host
 		maps.Copy(env, values)
 	}

@@ -112,8 +112,8 @@ func TestPlacement_ReplacesLostInstancesThatFit(t *testing.T) {
 				r.hosts.PowerOff("b")
 				r.within(time.Minute, "one is replaced", func() bool { return r.liveOn("a", "hello-00001") == 3 })
 				var w service.ClusterState
-c.AssessHosts(&w)
-if got := w.ShortageAlerts("hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
+				c.AssessHosts(&w)
+				if got := w.ShortageAlerts("hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
 					t.Errorf("alerts = %v, want PlacementBlocked", got)
 				}
 				r.hosts.SetMemory("a", 4*gibibyte)

@@ -94,7 +94,7 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
 	fairleadv1connect.ExposureAPIServiceExposeProcedure:           false,
 	fairleadv1connect.ExposureAPIServiceUnexposeProcedure:         false,
-	fairleadv1connect.SecretAPIServiceSetSecretProcedure: false, // the leader must be able to decrypt it
+	fairleadv1connect.SecretAPIServiceSetSecretProcedure:          false, // the leader must be able to decrypt it
 	fairleadv1connect.AdminAPIServiceListGatewaysProcedure:        false,
 	fairleadv1connect.AdminAPIServiceListHostsProcedure:           false,
 	fairleadv1connect.DiscoveryAPIServiceListProbersProcedure:     false,

@@ -20,7 +20,7 @@ const (
 	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
-	WorkReplaceLost = "replace-lost" // replace some of the instances on lost hosts
+	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
 	WorkDropRoutes       = "drop-routes"    // remove a deleted service's routes record

@@ -93,7 +93,7 @@ func (res Reservation) addTo(bytesByHost map[string]int64) {
 type hostFilter struct {
 	cluster  *ClusterState
 	template Template
-	serving bool // the revision has been deployed successfully
+	serving  bool             // the revision has been deployed successfully
 	reserved map[string]int64 // bytes that other revisions need, by host
 }
 
