@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/tlstest"
@@ -170,7 +171,8 @@ func (w *fixture) startSeparateHost() *process {
 	}
 	const script = `mount --bind "$0" "$TMPDIR"; cd "$TMPDIR"; test ! -e "$FAIRLEAD_DATA"; exec ./fairlead "$@"`
 	cmd := exec.Command("unshare", "--mount", "sh", "-ec", script, disk,
-		"host", "--name", "h1", "--control", w.api, "--ops", "127.0.0.1:0", "--token", w.token("host"))
+		"host", "--name", "h1", "--control", w.api, "--ops", "127.0.0.1:0", "--token", w.token("host"),
+		"--instance-dir", hosttest.InstanceDir(w.t))
 	cmd.Env = []string{"GORACE=halt_on_error=1"} // the directory for reports is hidden too
 	host := w.startCommand(cmd)
 	host.name = "host"

@@ -7,6 +7,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 func TestLimits_AreEnforced(t *testing.T) {
@@ -43,7 +45,7 @@ func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 	if err := os.Chmod(w.data, 0o755); err != nil { // as if the operator had created it
 		t.Fatal(err)
 	}
-	up := w.up("--isolate", "--min-ready", "100ms")
+	up := w.up("--isolate", "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms")
 	w.must("deploy", "victim", "--", testapp)
 	script := fmt.Sprintf(`
 		try() { "$@" >/dev/null 2>&1 && echo "ALLOWED: $*"; }
@@ -52,6 +54,7 @@ func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 		try ls /proc/%[1]d/cwd/
 		try grep -r -q -a -e 'PRIVATE KEY' -e victim %[2]s
 		try %[3]s --data %[2]s get
+		dir=$PWD; while [ "$dir" != / ]; do dir=$(dirname "$dir"); try test -w "$dir"; done
 		try test "$(id -u)" = 0
 		grep -q 'PRIVATE KEY' "$FAIRLEAD_IDENTITY/key.pem" && touch "$HOME/file" && echo FINISHED
 		exec %[4]s`, w.status("victim").Instances[0].Pid, w.data, fairlead, testapp)

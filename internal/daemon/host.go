@@ -49,7 +49,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 		Name: cfg.Name, Zone: cfg.zone, Dir: dir, Control: cfg.Servers, DialControl: controlDialOptions(h.keys, cfg.Servers),
 		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries}, CacheBytes: cfg.ImageCacheBytes},
-		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes,
+		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,
 		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last),
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -26,10 +27,10 @@ type Config struct {
 	Zone string
 	// Dir is the state directory. It is required, created if missing, and locked while the host runs.
 	Dir string
-	// UserDir contains the files of instances that run as another user and so cannot access Dir. It is
-	// used only when the host runs as root. The default is /var/tmp/fairlead-ID, where ID is the state
-	// directory's random ID.
-	UserDir string
+	// InstanceDir contains the files of instances that run as another user and so cannot access Dir.
+	// Each host uses a subdirectory named after its random ID. Only root may be able to write to it and
+	// its ancestors. The default is /var/lib/fairlead-instances.
+	InstanceDir string
 	// UIDFirst and UIDLast are the range from which each service gets its own user ID, which requires
 	// root. If they are zero, instances run as the host's user unless their template names another.
 	UIDFirst, UIDLast uint32
@@ -55,8 +56,8 @@ type Config struct {
 	Advertise netip.Addr
 	// PortFirst and PortLast are the range of instance ports. The default is 20000 to 31999.
 	PortFirst, PortLast int
-	// PortDir is the port registry shared by all hosts and users on the machine. The default is
-	// /tmp/fairlead-ports.
+	// PortDir is the port registry shared by the hosts on the machine. The default is
+	// [ports.DefaultDir].
 	PortDir string
 
 	// Path is the PATH for finding commands and for instances. The default is the host's PATH.
@@ -113,11 +114,14 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Dir, err = filepath.Abs(c.Dir); err != nil {
 		return c, fmt.Errorf("cannot create host %q: %w", c.Name, err)
 	}
+	if c.InstanceDir, err = filepath.Abs(cmp.Or(c.InstanceDir, "/var/lib/fairlead-instances")); err != nil {
+		return c, fmt.Errorf("cannot create host %q: %w", c.Name, err)
+	}
 	c.Zone = cmp.Or(c.Zone, "default")
 	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))
 	c.PortFirst = cmp.Or(c.PortFirst, 20000)
 	c.PortLast = cmp.Or(c.PortLast, 31999)
-	c.PortDir = cmp.Or(c.PortDir, "/tmp/fairlead-ports")
+	c.PortDir = cmp.Or(c.PortDir, ports.DefaultDir())
 	c.Path = cmp.Or(c.Path, os.Getenv("PATH"), "/usr/local/bin:/usr/bin:/bin")
 	c.MaxLogSize = cmp.Or(c.MaxLogSize, 8<<20)
 	c.Timing = c.Timing.withDefaults()

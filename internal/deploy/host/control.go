@@ -36,7 +36,7 @@ type controlClient struct {
 	shutdown   shutdownState
 
 	slots       slotManager
-	sandbox     *sandbox
+	capacity func() *pb.HostCapacity
 	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
 	setGateways func(addresses map[string]string) error
 	setRelays   func(addresses []string)
@@ -237,31 +237,6 @@ func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byt
 		return nil, fmt.Errorf("cannot fetch pull secret %s: %w", name, err)
 	}
 	return values.RegistryCredentials(name)
-}
-
-// minFreeBytes is the free disk space that a host needs to accept new instances.
-const minFreeBytes = 16 << 20
-
-func (c *controlClient) capacity() *pb.HostCapacity { return c.sandbox.describe(c.diskCapacity()) }
-
-// diskCapacity returns the host's free disk space and any reason why it cannot accept new instances.
-func (c *controlClient) diskCapacity() *pb.HostCapacity {
-	if err := c.dir.Health(); err != nil {
-		return &pb.HostCapacity{UnschedulableReason: err.Error()}
-	}
-	dir, err := os.Open(c.dir.Root)
-	if err != nil {
-		return &pb.HostCapacity{UnschedulableReason: fmt.Sprintf("cannot open the state directory: %v", err)}
-	}
-	defer dir.Close()
-	free, err := c.dir.Ballast.FreeSpace(dir)
-	switch {
-	case err != nil:
-		return &pb.HostCapacity{} // unknown free space does not block placement
-	case free < minFreeBytes:
-		return &pb.HostCapacity{FreeBytes: max(free, 1), UnschedulableReason: fmt.Sprintf("the disk is full: %d KiB free, %d KiB required (%s)", free>>10, minFreeBytes>>10, c.dir.Root)}
-	}
-	return &pb.HostCapacity{FreeBytes: free}
 }
 
 func isClosed(c <-chan struct{}) bool {

@@ -117,7 +117,7 @@ func TestArtifactCache_FetchesOnce(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			if _, err := process.FindCommand(path, "", ""); err != nil {
+			if _, err := process.FindCommand(path, "", "", nil); err != nil {
 				t.Error(err)
 			}
 		})

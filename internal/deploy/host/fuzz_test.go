@@ -17,7 +17,7 @@ func idleHost(t *testing.T) *Host {
 	t.Helper()
 	dir := t.TempDir()
 	h, err := New(Config{
-		Name: "alpha", Dir: filepath.Join(dir, "host"), PortDir: filepath.Join(dir, "ports"), UserDir: filepath.Join(dir, "users"),
+		Name: "alpha", Dir: filepath.Join(dir, "host"), PortDir: filepath.Join(dir, "ports"),
 		DialControl: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 	})
 	if err != nil {

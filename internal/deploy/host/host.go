@@ -9,6 +9,7 @@ import (
 	"context"
 	"hash/maphash"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -81,12 +83,14 @@ func (h *Host) assemble(cfg Config) error {
 	if err := cmp.Or(bootErr, hostIDErr, registry.Init(), fenceErr, err); err != nil {
 		return err
 	}
-	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+hostID)
+	userDir := users.InstancesDir(filepath.Join(cfg.InstanceDir, hostID))
+	if err := fsutil.IgnoreNotExist(userDir.Check()); err != nil && cfg.UIDFirst != 0 {
+		return err
+	}
 	session := newID(cfg.Now())
 
-	l := &launcher{cfg: cfg, dir: h.dir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
+	l := &launcher{cfg: cfg, dir: h.dir, userDir: userDir, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
-	l.userDir = &users.InstancesDir{Path: cfg.UserDir}
 	l.sandbox = newSandbox(cfg, h.dir.Path(dirUsers))
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
@@ -108,7 +112,7 @@ func (h *Host) assemble(cfg Config) error {
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
-		slots: sv, sandbox: l.sandbox, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
+		slots: sv, capacity: l.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
 	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
@@ -133,7 +137,7 @@ func (h *Host) Connected() bool { return h.control.connected() }
 // remaining instances. Assignments stay on disk. Run may be called only once.
 func (h *Host) Run(ctx context.Context) error {
 	defer h.dir.Close()
-	defer h.launcher.userDir.Close()
+	defer h.launcher.userDir.RemoveIfEmpty()
 	defer h.launcher.selfReports.Close()
 	defer h.credits.Wait()
 	defer h.supervisor.workers.Wait()

@@ -86,6 +86,9 @@ func (sv *supervisor) awaitExit(inst *instance) {
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.
 func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	exit = sv.launcher.sandbox.checkOOM(&inst.rec, exit)
+	if err := inst.rec.Cgroup.Kill(); err != nil { // processes can outlive a killed shim
+		sv.log.Error("cannot kill an instance's remaining processes", "instance", inst.rec.ID, "error", err)
+	}
 	status := exit.String()
 	lines := inst.output.LastLines(exitLogLines)
 	sv.mu.Lock()

@@ -44,7 +44,7 @@ const (
 type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
-	userDir     *users.InstancesDir
+	userDir     users.InstancesDir
 	processes   driver.Driver
 	sandbox     *sandbox
 	containers  *container.Driver
@@ -71,8 +71,10 @@ func (l *launcher) prepare(ctx context.Context, t service.Template) error {
 	err := l.download(ctx, t)
 	if statedir.IsDiskFull(err) {
 		return errcode.New(errcode.Exhausted, "free up disk space for "+l.dir.Root, "cannot install the revision: the disk is full: %w", err)
+	} else if err != nil || t.IsContainer() {
+		return err
 	}
-	return err
+	return l.prepareInstanceDir(ctx, t)
 }
 
 // checkTemplate checks the settings that the launcher applies, rather than the driver.
@@ -107,7 +109,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 }
 
 // instanceDir returns the path of an instance's directory: under the state directory, or under
-// UserDir if the instance runs as another user.
+// InstanceDir if the instance runs as another user.
 func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 	if user == nil {
 		return l.dir.Path(dirWork, id), nil
@@ -115,7 +117,7 @@ func (l *launcher) instanceDir(id string, user *driver.User) (string, error) {
 	if err := l.userDir.Create(); err != nil {
 		return "", err
 	}
-	return filepath.Join(l.userDir.Path, id), nil
+	return filepath.Join(string(l.userDir), id), nil
 }
 
 // start creates a recorded instance's files and starts it. The caller must call cleanup eventually,
@@ -195,11 +197,10 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 // removeOrphanedFiles deletes the directories and logs of instances that are not in knownIDs.
 func (l *launcher) removeOrphanedFiles(knownIDs map[string]bool) error {
 	dirs := []string{l.dir.Path(dirWork), l.dir.Path(dirLogs)}
-	err := l.userDir.Open()
-	if err == nil {
-		dirs = append(dirs, l.userDir.Path)
+	if l.userDir.Check() == nil {
+		dirs = append(dirs, string(l.userDir))
 	}
-	errs := []error{fsutil.IgnoreNotExist(err)}
+	var errs []error
 	for _, dir := range dirs {
 		entries, err := os.ReadDir(dir)
 		if err != nil {

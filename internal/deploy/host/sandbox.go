@@ -70,13 +70,16 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 	}
 	switch {
 	case t.IsContainer(): // the user is one of the image's accounts
-	case t.User == "" && s.users != nil:
+	case s.assignsUser(t):
 		r.User, err = s.users.ForService(r.Assignment.Service)
 	default:
 		r.User, err = process.LookupUser(t.User)
 	}
 	return err
 }
+
+// assignsUser reports whether the processes of t run as their service's own user.
+func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
 
 // createCgroup creates the cgroup that confine chose, if any.
 func (s *sandbox) createCgroup(r instanceRecord) error {

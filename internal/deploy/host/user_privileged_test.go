@@ -3,6 +3,7 @@
 package host_test
 
 import (
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,6 +13,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // script is an HTTP server that reports which paths it can read. It uses the system Python, which any
@@ -40,12 +44,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0o077)) // must not lock the user out of its own directories
 	data := t.TempDir()
 	dir := filepath.Join(data, "host")
-	users := filepath.Join("/var/tmp", "fairlead-test-"+filepath.Base(filepath.Dir(data)))
-	t.Cleanup(func() {
-		if err := os.RemoveAll(users); err != nil {
-			t.Error(err)
-		}
-	})
+	users := hosttest.InstanceDir(t)
 	sock := filepath.Join(data, "api.sock")
 	l, err := net.Listen("unix", sock)
 	if err != nil {
@@ -55,7 +54,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 	if err := os.Chmod(sock, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := startHostIn(t, dir, func(c *host.Config) { c.UserDir = users; c.Path = "/usr/bin:/bin" })
+	r := startHostIn(t, dir, func(c *host.Config) { c.InstanceDir = users; c.Path = "/usr/bin:/bin" })
 	r.assign(t, service.Template{
 		User:    "nobody",
 		Command: []string{"/usr/bin/python3", "-c", script, "$(PORT)", dir, filepath.Join(dir, "slots"), filepath.Join(dir, "marker.json"), sock},
@@ -72,5 +71,29 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 	}
 	if strings.Contains(got, "groups=[0") {
 		t.Errorf("the instance inherited root's groups: %s", got)
+	}
+	r.shutdown(t)
+	if left, err := os.ReadDir(users); err != nil || len(left) > 0 {
+		t.Errorf("after shutdown, the instance directory has %v, %v", left, err)
+	}
+}
+
+func TestInstanceDir_UnsuitableAncestorIsRefused(t *testing.T) {
+	for name, create := range map[string]func(string) error{
+		"sticky":         func(dir string) error { return fsutil.MkdirExact(dir, 0o777|os.ModeSticky) },
+		"group-writable": func(dir string) error { return fsutil.MkdirExact(dir, 0o775) },
+		"closed":         func(dir string) error { return os.Mkdir(dir, 0o700) },
+		"link":           func(dir string) error { return os.Symlink("/tmp", dir) },
+		"another owner":  func(dir string) error { return errors.Join(fsutil.MkdirExact(dir, 0o755), os.Chown(dir, 1, 1)) },
+	} {
+		ancestor := filepath.Join(hosttest.InstanceDir(t), name)
+		if err := create(ancestor); err != nil {
+			t.Fatal(err)
+		}
+		cfg := config(filepath.Join(t.TempDir(), "host"))
+		cfg.InstanceDir, cfg.UIDFirst, cfg.UIDLast = filepath.Join(ancestor, "instances"), 5000, 5001
+		if _, err := host.New(cfg); !errors.Is(err, errcode.Invalid) {
+			t.Errorf("%s: New = %v, want Invalid", name, err)
+		}
 	}
 }

@@ -1,14 +1,9 @@
 package host_test
 
 import (
-	"cmp"
-	"errors"
 	"os"
-	"path/filepath"
-	"syscall"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/host"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -21,7 +16,7 @@ func TestUser_UnknownIsRejected(t *testing.T) {
 }
 
 func TestUser_RootRequiresARootHost(t *testing.T) {
-	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.UserDir = t.TempDir() })
+	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.User = "root"
 	r.assign(t, tmpl)
@@ -29,28 +24,5 @@ func TestUser_RootRequiresARootHost(t *testing.T) {
 		r.awaitLive(t)
 	} else {
 		r.awaitDetail(t, "the host is not running as root")
-	}
-}
-
-func TestUserDir_LinkIsNotFollowed(t *testing.T) {
-	victim, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
-	if err := cmp.Or(os.WriteFile(victim, nil, 0o600), os.Symlink(filepath.Dir(victim), link)); err != nil {
-		t.Fatal(err)
-	}
-	startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.UserDir = link })
-	if _, err := os.Stat(victim); err != nil {
-		t.Errorf("the host deleted a file behind the link: %v", err)
-	}
-}
-
-func TestUserDir_IsLockedAgainstTemporaryFileCleaners(t *testing.T) {
-	dir, err := os.Open(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer dir.Close()
-	startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.UserDir = dir.Name() })
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); !errors.Is(err, syscall.EWOULDBLOCK) {
-		t.Errorf("Flock = %v, want EWOULDBLOCK", err)
 	}
 }

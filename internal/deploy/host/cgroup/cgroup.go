@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/cgroups"
 	"github.com/opencontainers/cgroups/fscommon"
@@ -23,6 +24,7 @@ import (
 const (
 	unifiedRoot = "/sys/fs/cgroup"
 	cpuPeriod   = 100_000 // microseconds
+	killTimeout = 10 * time.Second
 )
 
 var controllers = []string{"memory", "cpu", "pids"}
@@ -183,8 +185,44 @@ func (g Group) OOMKilled() (killed bool) {
 	return killed
 }
 
-// Remove deletes the group, which must have no processes. It succeeds if the group does not exist.
-func (g Group) Remove() (err error) {
+// Kill kills the processes in the group and its child cgroups, and waits for them to exit.
+func (g Group) Kill() error {
+	if len(g) == 0 {
+		return nil
+	}
+	for deadline := time.Now().Add(killTimeout); ; time.Sleep(10 * time.Millisecond) {
+		pids, err := cgroups.GetAllPids(g[0])
+		if err != nil || len(pids) == 0 {
+			return fsutil.IgnoreNotExist(err)
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("process %d in %s is still running after SIGKILL", pids[0], g[0])
+		}
+		if cgroups.WriteFile(g[0], "cgroup.kill", "1") != nil { // needs cgroup v2 and Linux 5.14
+			g.killMembers(pids)
+		}
+	}
+}
+
+// killMembers opens the processes and then kills those that are still in the group, which is safe
+// against PID reuse. The caller must check for survivors.
+func (g Group) killMembers(pids []int) {
+	opened := map[int]*os.Process{}
+	for _, pid := range pids {
+		opened[pid], _ = os.FindProcess(pid) // never fails on Unix
+		defer opened[pid].Release()
+	}
+	members, _ := cgroups.GetAllPids(g[0])
+	for _, pid := range members {
+		if p := opened[pid]; p != nil {
+			_ = p.Kill()
+		}
+	}
+}
+
+// Remove kills the group's processes and deletes it. It succeeds if the group does not exist.
+func (g Group) Remove() error {
+	err := g.Kill()
 	for _, dir := range g {
 		err = errors.Join(err, cgroups.RemovePath(dir))
 	}

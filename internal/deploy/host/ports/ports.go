@@ -30,8 +30,22 @@ type portEntry struct {
 	Until time.Time `json:"until"`
 }
 
-// Registry allocates ports using one file per port in a sticky directory, shared by all hosts and
-// users on the machine. Ports whose files belong to another user are skipped.
+const (
+	rootDir = "/run/fairlead-ports" // private, so that services cannot take or lock its entries
+	sharedDir = "/tmp/fairlead-ports"
+)
+
+// DefaultDir returns the registry of the machine's root hosts, or else the one that other users share.
+// Root in a user namespace, which cannot write to /run, counts as another user.
+func DefaultDir() string {
+	if os.Geteuid() == 0 && !errors.Is(unix.Access(filepath.Dir(rootDir), unix.W_OK), unix.EACCES) {
+		return rootDir
+	}
+	return sharedDir
+}
+
+// Registry allocates ports using one file per port, in a directory that hosts share. Ports whose files
+// belong to another user are skipped.
 type Registry struct {
 	Dir         string
 	Owner       string // this host's state directory
@@ -44,12 +58,12 @@ type Registry struct {
 func (r *Registry) Init() error {
 	err := os.Mkdir(r.Dir, 0o700)
 	switch {
-	case err == nil:
+	case err == nil && r.Dir == sharedDir:
 		// Unlike Mkdir, Chmod ignores the umask.
 		if err := os.Chmod(r.Dir, 0o777|os.ModeSticky); err != nil {
 			return fmt.Errorf("cannot set the permissions of the port registry: %w", err)
 		}
-	case !errors.Is(err, os.ErrExist):
+	case err != nil && !errors.Is(err, os.ErrExist):
 		return fmt.Errorf("cannot create the port registry: %w", err)
 	}
 	if st, err := os.Lstat(r.Dir); err != nil || !st.IsDir() {
@@ -80,7 +94,7 @@ func (r *Registry) tryClaim(port int, instanceID string) (bool, error) {
 		*e, claimed = portEntry{Holder: r.Owner, Instance: instanceID}, true
 		return true
 	})
-	if errors.Is(err, os.ErrPermission) || errors.Is(err, fsutil.ErrLocked) || errors.Is(err, unix.ELOOP) {
+	if errors.Is(err, os.ErrPermission) || errors.Is(err, fsutil.ErrLocked) {
 		return false, nil // owned by another user, or locked by another host
 	}
 	return claimed, err
@@ -133,9 +147,8 @@ func (r *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 		if err != nil {
 			continue
 		}
-		b, err := os.ReadFile(filepath.Join(r.Dir, d.Name()))
-		var e portEntry
-		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != r.Owner || knownIDs[e.Instance] {
+		e, err := r.readEntry(port)
+		if err != nil || e.Holder != r.Owner || knownIDs[e.Instance] {
 			continue
 		}
 		if err := r.Release(port, e.Instance, r.Now()); err != nil {
@@ -145,10 +158,41 @@ func (r *Registry) ReleaseUnknown(knownIDs map[string]bool) error {
 	return nil
 }
 
+// openEntry opens or creates a port's file. It returns [os.ErrPermission] for anything that another
+// user may have put in its place, such as a link or a pipe.
+func (r *Registry) openEntry(port int) (*os.File, error) {
+	name := filepath.Join(r.Dir, strconv.Itoa(port))
+	var stat unix.Stat_t
+	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+	if err == nil {
+		if unix.Fstat(int(f.Fd()), &stat) == nil && isOwnFile(&stat) {
+			return f, nil
+		}
+		f.Close()
+	} else if unix.Lstat(name, &stat) != nil || isOwnFile(&stat) {
+		return nil, err
+	}
+	return nil, &os.PathError{Op: "open", Path: name, Err: os.ErrPermission}
+}
+
+func isOwnFile(stat *unix.Stat_t) bool {
+	return stat.Mode&unix.S_IFMT == unix.S_IFREG && stat.Nlink == 1 && int(stat.Uid) == os.Geteuid()
+}
+
+// readEntry reads a port's entry without locking it.
+func (r *Registry) readEntry(port int) (e portEntry, err error) {
+	f, err := r.openEntry(port)
+	if err != nil {
+		return e, err
+	}
+	defer f.Close()
+	err = json.NewDecoder(f).Decode(&e)
+	return e, err
+}
+
 // updateEntry locks a port's entry, calls modify, and writes the entry if modify returns true.
 func (r *Registry) updateEntry(port int, modify func(*portEntry) bool) error {
-	name := filepath.Join(r.Dir, strconv.Itoa(port))
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o644)
+	f, err := r.openEntry(port)
 	if err != nil {
 		return err
 	}

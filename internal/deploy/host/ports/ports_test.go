@@ -1,13 +1,17 @@
 package ports
 
 import (
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func testPorts(t *testing.T, dir, holder string, first, last int, now func() time.Time) *Registry {
@@ -132,5 +136,20 @@ func TestClaim_IgnoresTruncatedEntry(t *testing.T) {
 	}
 	if _, err := p.Claim("x"); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestRegistry_SkipsPlantedEntries(t *testing.T) {
+	r := testPorts(t, t.TempDir(), t.TempDir(), 21000, 21003, time.Now)
+	victim := filepath.Join(r.Owner, "victim")
+	if err := errors.Join(
+		os.WriteFile(victim, nil, 0o600), os.Link(victim, r.Dir+"/21000"), os.Symlink(victim, r.Dir+"/21001"),
+		syscall.Mkfifo(r.Dir+"/21002", 0o600), os.Mkdir(r.Dir+"/21003", 0o700),
+		r.ReleaseUnknown(nil),
+	); err != nil {
+		t.Fatal(err)
+	}
+	if port, err := r.Claim("one"); !errors.Is(err, errcode.Exhausted) {
+		t.Errorf("Claim = %d, %v; want Exhausted", port, err)
 	}
 }

@@ -186,7 +186,11 @@ func (s *state) status(now time.Time) Status {
 		detail := fmt.Sprintf("startup probe did not pass within %s: %v", s.startup.StartupBudget(), s.startup.lastErr)
 		return Status{Detail: detail, Restart: fleet.ExitStartupProbe}
 	case !s.liveness.passing:
-		return Status{Detail: s.liveness.describeFailure(), Restart: fleet.ExitLivenessProbe}
+		detail := s.liveness.describeFailure()
+		if !s.wasReady && s.startup.Type == "" {
+			detail += " (if it needs longer to start, add --startup-probe)"
+		}
+		return Status{Detail: detail, Restart: fleet.ExitLivenessProbe}
 	case s.wasReady && !s.socket.Listening && !s.socket.Unknown:
 		return s.closedPortStatus(now.Sub(s.lastListening))
 	case !s.socket.Listening || s.socket.Suspended:

@@ -23,8 +23,8 @@ func FormatEnv(env map[string]string) [][]byte {
 
 // FindCommand returns the path of an executable. A name that contains a slash is resolved against
 // workDir, where "" stands for an empty directory. Other names are looked up in searchPath, which has
-// the format of $PATH.
-func FindCommand(name, workDir, searchPath string) (string, error) {
+// the format of $PATH, skipping the files that user cannot run. A nil user is the host's own.
+func FindCommand(name, workDir, searchPath string, user *syscall.Credential) (string, error) {
 	if name == "" {
 		return "", errEmptyCommand
 	}
@@ -44,6 +44,9 @@ func FindCommand(name, workDir, searchPath string) (string, error) {
 	for _, d := range filepath.SplitList(searchPath) {
 		file := filepath.Join(d, name)
 		err := checkExecutable(file)
+		if err == nil && user != nil && !mayExecute(user, file) {
+			err = fmt.Errorf("the service's user (ID %d) has no access to it", user.Uid)
+		}
 		if err == nil && filepath.IsAbs(file) {
 			return file, nil
 		}
@@ -70,4 +73,33 @@ func checkExecutable(file string) error {
 	default:
 		return nil
 	}
+}
+
+// mayExecute reports whether user may reach and run file, which can be a link.
+func mayExecute(user *syscall.Credential, file string) bool {
+	target, err := filepath.EvalSymlinks(file)
+	for _, path := range []string{file, target} {
+		for ; path != filepath.Dir(path); path = filepath.Dir(path) {
+			if !hasExecuteBit(user, path) {
+				return false
+			}
+		}
+	}
+	return err == nil
+}
+
+func hasExecuteBit(user *syscall.Credential, path string) bool {
+	if _, err := syscall.Getxattr(path, "system.posix_acl_access", nil); err == nil {
+		return true // the kernel evaluates the ACL when the command starts
+	}
+	var stat syscall.Stat_t
+	switch {
+	case syscall.Stat(path, &stat) != nil:
+		return false
+	case stat.Uid == user.Uid:
+		return stat.Mode&syscall.S_IXUSR != 0
+	case stat.Gid == user.Gid || slices.Contains(user.Groups, stat.Gid):
+		return stat.Mode&syscall.S_IXGRP != 0
+	}
+	return stat.Mode&syscall.S_IXOTH != 0
 }

@@ -1,9 +1,13 @@
 package process
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestFindCommand_Errors(t *testing.T) {
@@ -18,9 +22,23 @@ func TestFindCommand_Errors(t *testing.T) {
 		{dir, "/", "/usr/bin", "cannot run " + dir + ": is a directory"},
 		{"", "/", "/usr/bin", "cannot run an empty command"},
 	} {
-		_, err := FindCommand(c.name, c.dir, c.path)
+		_, err := FindCommand(c.name, c.dir, c.path, nil)
 		if err == nil || err.Error() != c.want {
 			t.Errorf("FindCommand(%q) = %v, want %q", c.name, err, c.want)
 		}
+	}
+}
+
+func TestFindCommand_SkipsWhatTheUserCannotRun(t *testing.T) {
+	private := t.TempDir()
+	if err := errors.Join(os.Chmod(private, 0o700), os.WriteFile(private+"/sh", nil, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	user := &syscall.Credential{Uid: 1900000000, Gid: 1900000000}
+	if got, err := FindCommand("sh", "", private+":/bin", user); got != "/bin/sh" {
+		t.Errorf("FindCommand = %q, %v; want /bin/sh", got, err)
+	}
+	if _, err := FindCommand("sh", "", private, user); !errors.Is(err, errcode.Invalid) {
+		t.Errorf("with only a private directory, FindCommand = %v; want Invalid", err)
 	}
 }

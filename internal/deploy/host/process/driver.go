@@ -36,7 +36,7 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
 	case t.Artifact != "":
 		_, err = d.Artifact(ctx, t.Artifact)
 	case t.SourceCommand() == "": // the control plane checks a command in the source directory
-		_, err = FindCommand(t.Command[0], t.Dir, cmp.Or(t.Env["PATH"], d.Path))
+		_, err = FindCommand(t.Command[0], t.Dir, cmp.Or(t.Env["PATH"], d.Path), nil)
 	}
 	if t.Dir != "" && t.Source == "" {
 		return cmp.Or(checkWorkDir(t.Dir), err)
@@ -89,7 +89,7 @@ func (d *Driver) command(ctx context.Context, spec driver.Spec) (cmd shim.Comman
 		cmd.Path, err = d.installArtifact(ctx, spec)
 	} else {
 		// The name is not expanded, because errors quote it and variables may be secret.
-		cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"])
+		cmd.Path, err = FindCommand(t.Command[0], cmd.Dir, env["PATH"], cmd.Credential)
 	}
 	return cmd, err
 }

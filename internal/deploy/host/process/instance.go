@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
@@ -162,6 +163,7 @@ func (inst *Instance) stop(op shim.Op, grace time.Duration) error {
 	if isShimGone(err) {
 		return nil
 	}
+	_ = syscall.Kill(inst.status.ShimPID, syscall.SIGCONT) // in case it was suspended
 	return err
 }
 
@@ -177,7 +179,7 @@ func (inst *Instance) Exec(ctx context.Context, command []string) (_ driver.Exec
 		}
 	}
 	cmd.Args = command
-	if cmd.Path, err = FindCommand(command[0], cmd.Dir, searchPath); err != nil {
+	if cmd.Path, err = FindCommand(command[0], cmd.Dir, searchPath, cmd.Credential); err != nil {
 		return driver.ExecResult{}, err
 	}
 	return inst.Run(ctx, cmd)

@@ -1,66 +1,92 @@
 package users
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"sync"
+	"path/filepath"
 	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// InstancesDir is the parent of the directories of instances that run as other users, who can only
-// traverse it. It is usually in /var/tmp, where any user can take its name while it does not exist, so
-// Path may be used only after Create or Open has succeeded. It is safe for concurrent use.
-type InstancesDir struct {
-	Path string
+// InstancesDir is the absolute path under which a host keeps the files of instances that run as other
+// users, who can only traverse it.
+//
+// Only root may be able to write to it and its ancestors. The sticky bit is not enough, because
+// programs such as npm and node load code from every ancestor of their working directory.
+type InstancesDir string
 
-	mu     sync.Mutex
-	locked *os.File // nil until it is opened
+// Check returns [errcode.Invalid] if the directory or an ancestor is unsuitable. If those that exist are
+// suitable but one is missing, it returns [fs.ErrNotExist].
+func (d InstancesDir) Check() error { return walkFromRoot(string(d), checkDir) }
+
+// Create is like [InstancesDir.Check], but creates the missing directories.
+func (d InstancesDir) Create() error {
+	return walkFromRoot(string(d), func(dir string) error {
+		if err := checkDir(dir); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if err := createTraversable(dir); err != nil && !errors.Is(err, fs.ErrExist) {
+			return fmt.Errorf("cannot create the instance directory (see --instance-dir): %w", err)
+		}
+		return checkDir(dir)
+	})
 }
 
-// Create is like [InstancesDir.Open], but creates the directory if necessary.
-func (d *InstancesDir) Create() error {
-	if err := os.Mkdir(d.Path, 0o711); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("cannot create the directory for instance files: %w", err)
+// RemoveIfEmpty removes the directory unless instances still have files in it.
+func (d InstancesDir) RemoveIfEmpty() {
+	if d.Check() == nil {
+		_ = syscall.Rmdir(string(d))
 	}
-	return d.Open()
 }
 
-// Open checks that Path is a directory of the host's user, and not a link. It holds a shared lock
-// until Close, which keeps systemd-tmpfiles from deleting the files of long-running instances.
-func (d *InstancesDir) Open() error {
-	f, err := os.OpenFile(d.Path, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+// createTraversable creates dir atomically, so that a concurrent check never sees a mode that the
+// umask has restricted.
+func createTraversable(dir string) error {
+	temp, err := os.MkdirTemp(filepath.Dir(dir), ".fairlead-")
 	if err != nil {
-		return fmt.Errorf("cannot open the directory for instance files: %w", err)
+		return err
 	}
-	if err := restrictToOwner(f); err != nil {
-		f.Close()
-		return fmt.Errorf("cannot use %s for instance files: %w", d.Path, err)
+	defer os.Remove(temp)
+	if err := os.Chmod(temp, 0o711); err != nil {
+		return err
 	}
-	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // the next call tries again
-	d.replaceLock(f)
-	return nil
+	return unix.Renameat2(unix.AT_FDCWD, temp, unix.AT_FDCWD, dir, unix.RENAME_NOREPLACE)
 }
 
-// restrictToOwner lets other users only traverse dir, which must belong to the host's user.
-func restrictToOwner(dir *os.File) error {
+// walkFromRoot visits the ancestors of dir and then dir, until the first error.
+func walkFromRoot(dir string, visit func(string) error) error {
+	if parent := filepath.Dir(dir); parent != dir {
+		if err := walkFromRoot(parent, visit); err != nil {
+			return err
+		}
+	}
+	return visit(dir)
+}
+
+func checkDir(dir string) error {
 	var stat syscall.Stat_t
-	if err := syscall.Fstat(int(dir.Fd()), &stat); err != nil || int(stat.Uid) != os.Geteuid() {
-		return cmp.Or(err, errors.New("it belongs to another user"))
+	if err := syscall.Lstat(dir, &stat); err != nil {
+		return &fs.PathError{Op: "lstat", Path: dir, Err: err}
 	}
-	return dir.Chmod(0o711)
-}
-
-// Close releases the lock.
-func (d *InstancesDir) Close() { d.replaceLock(nil) }
-
-func (d *InstancesDir) replaceLock(f *os.File) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.locked != nil {
-		d.locked.Close()
+	var problem string
+	switch {
+	case stat.Mode&syscall.S_IFMT != syscall.S_IFDIR:
+		problem = "it is a link or a file"
+	case stat.Uid != 0:
+		problem = "root does not own it"
+	case stat.Mode&0o022 != 0:
+		problem = "other users can write to it"
+	case stat.Mode&0o001 == 0:
+		problem = "other users cannot enter it"
+	default:
+		return nil
 	}
-	d.locked = f
+	return errcode.New(errcode.Invalid,
+		"set --instance-dir to a path whose directories all belong to root and have mode 755 or 711",
+		"cannot keep instance files under %s: %s", dir, problem)
 }

@@ -111,6 +111,8 @@ func testTerminateReachesWrappedProcess(f *fixture) {
 func testGracePeriodExpires(f *fixture) {
 	f.spec.Template.GracePeriod = 50 * time.Millisecond
 	f.run(`trap "" TERM; ` + idle)
+	shimPID, _ := f.processes()
+	f.must(syscall.Kill(shimPID, syscall.SIGSTOP)) // must not extend the grace period
 	f.must(f.Terminate())
 	f.wantExit(driver.Exit{Signal: syscall.SIGKILL, GraceExpired: true})
 }
