@@ -230,6 +230,11 @@ func exitCode(err error) int {
 
 // parseErrorText returns the message for a command-line error, without Go's integer type names.
 func parseErrorText(err error) string {
+	var parseErr *kong.ParseError
+	if errors.As(err, &parseErr) && strings.HasPrefix(parseErr.Context.Command(), "secret set") &&
+		strings.HasPrefix(err.Error(), "unexpected argument") { // err quotes it
+		return "a secret's value cannot be an argument: pipe it to standard input"
+	}
 	if flag, ok := strings.CutPrefix(err.Error(), "unknown flag -"); ok && strings.IndexAny(flag, "0123456789") == 0 {
 		return "a negative number is not allowed here"
 	}

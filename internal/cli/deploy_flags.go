@@ -11,8 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/joho/godotenv"
-
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -112,7 +110,7 @@ func nonEmpty(list []string) []string {
 
 type environmentFlags struct {
 	Env     []string `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
-	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file. --env takes precedence. May be repeated."`
+	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file, without expanding variables in their values. --env takes precedence. May be repeated."`
 	Secret  []string `name:"secret" sep:"none" placeholder:"ENV|PATH=SECRET" help:"Deliver the secret NAME[/KEY][:VERSION] as a variable, or as a file if the target contains a slash; ENV- or PATH- removes it. May be repeated."`
 }
 
@@ -145,19 +143,6 @@ func (f environmentFlags) apply(t *service.Template) error {
 		}
 	}
 	return nil
-}
-
-// parseEnvFile parses the text of the named .env file, without expanding variables.
-func parseEnvFile(name string, text []byte) (map[string]string, error) {
-	// Hide dollar signs from the parser, which would expand the rest of a password as a variable.
-	values, err := godotenv.Unmarshal(strings.ReplaceAll(string(text), "$", "\x00"))
-	if err != nil || slices.Contains(text, 0) { // err quotes the file, which may hold passwords
-		return nil, naming.Invalidf("write one NAME=VALUE on each line, and close all quotes", "cannot parse %s", name)
-	}
-	for key, value := range values {
-		values[key] = strings.ReplaceAll(value, "\x00", "$")
-	}
-	return values, nil
 }
 
 // editMap applies edits of the forms K=V and K- to m.

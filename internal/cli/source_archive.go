@@ -106,6 +106,7 @@ func printSourceNotes(w io.Writer, s sourcedir.Summary) {
 	}
 	note("special files and Fairlead data directories are not uploaded", s.Skipped)
 	note("the targets of absolute symbolic links must exist on each host", s.HostLinks)
+	note("uploads are not encrypted, so list files with credentials in "+sourcedir.IgnoreFile, s.EnvFiles)
 	note("a virtualenv's scripts refer to this machine, so use its `bin/python -m MODULE`", s.Virtualenvs)
 }
 

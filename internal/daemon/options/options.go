@@ -61,11 +61,11 @@ type ControlPlane struct {
 
 // Instances contains the options shared by `fairlead up` and `fairlead host`.
 type Instances struct {
-	UIDs            Range // user IDs to give to services; if zero, they run as the host's user
-	InstanceDir string // for the files of instances that run as other users; empty selects the default
-	Ports           Range // zero selects the default
-	MemoryBytes     int64 // the total that instances may reserve; zero means all of the machine's memory
-	ImageCacheBytes int64 // disk space for container images; zero means 10 GiB
+	UIDs            Range  // user IDs to give to services; if zero, they run as the host's user
+	InstanceDir     string // for the files of instances that run as other users; empty selects the default
+	Ports           Range  // zero selects the default
+	MemoryBytes     int64  // the total that instances may reserve; zero means all of the machine's memory
+	ImageCacheBytes int64  // disk space for container images; zero means 10 GiB
 }
 
 // Range is an inclusive range of IDs or ports.

@@ -36,7 +36,7 @@ type controlClient struct {
 	shutdown   shutdownState
 
 	slots       slotManager
-	capacity func() *pb.HostCapacity
+	capacity    func() *pb.HostCapacity
 	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
 	setGateways func(addresses map[string]string) error
 	setRelays   func(addresses []string)

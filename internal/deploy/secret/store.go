@@ -212,11 +212,11 @@ func (s *Store) Delete(ctx context.Context, name string) (stopped []User, err er
 		if err != nil {
 			return err
 		}
-		if i := slices.IndexFunc(users, func(u User) bool { return u.Active }); i >= 0 {
+		if active := activeNames(users); len(active) > 0 {
 			hint := "remove it from its services and wait for their old revisions to stop; " +
 				"to list them, run: fairlead secret describe " + name
 			return errcode.New(errcode.Conflict, hint,
-				"secret %s is in use by %s", name, cmp.Or(users[i].Revision, users[i].Service))
+				"secret %s is in use by %s", name, strings.Join(active, ", "))
 		}
 		stopped, tx.Essential = users, true
 		secret.deleteVersions(tx, func(int) bool { return true })

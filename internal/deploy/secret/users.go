@@ -58,6 +58,17 @@ func (u User) isCoveredBy(other User) bool {
 	return u == other
 }
 
+// activeNames returns the sorted names of the active revisions and services among users.
+func activeNames(users []User) (names []string) {
+	for _, u := range users {
+		if u.Active {
+			names = append(names, cmp.Or(u.Revision, u.Service))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // freezeUsers returns a secret's users, and makes tx fail if [Store.Claim] adds another.
 func (s *Store) freezeUsers(ctx context.Context, tx *records.Tx, name string) ([]User, error) {
 	_, version, _, err := records.Get[struct{}](ctx, s.Records, kindUse, name)

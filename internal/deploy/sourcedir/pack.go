@@ -30,6 +30,7 @@ type Summary struct {
 	Skipped     []string // sockets, pipes, devices and excluded directories
 	HostLinks   []string // symbolic links to absolute paths, which must exist on each host
 	Virtualenvs []string // Python environments, whose scripts contain their original location
+	EnvFiles    []string // .env files, which often hold credentials
 }
 
 // Pack writes the archive of dir to w. It omits .git, the files that an [IgnoreFile] lists, and the
@@ -79,6 +80,9 @@ func (p *packer) addContents(ctx context.Context, dir string) error {
 		name := path.Join(dir, e.Name())
 		if e.Name() == ".git" || p.ignore.MatchPath(name, e.IsDir()) {
 			continue
+		}
+		if e.Name() == ".env" && !e.IsDir() {
+			p.summary.EnvFiles = append(p.summary.EnvFiles, name)
 		}
 		if e.Name() == "pyvenv.cfg" {
 			p.summary.Virtualenvs = append(p.summary.Virtualenvs, path.Clean(dir))

@@ -112,7 +112,8 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	d, c := s.Desired.Value, s.Catalog.Value
 	out := &fairleadv1.ServiceSummary{
 		Service: s.Service, Source: source, Labels: ix.Labels(s), Health: healthProto(a.health.snapshotHealth(s, cs)),
-		Generation: d.Generation, ObservedGeneration: c.ObservedGeneration, Revision: c.Latest,
+		Generation: d.Generation, ObservedGeneration: c.ObservedGeneration,
+		Revision: cmp.Or(service.Primary(c.Traffic), c.Latest),
 	}
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {

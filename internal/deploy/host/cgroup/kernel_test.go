@@ -31,7 +31,7 @@ func TestGroup_KernelEnforcesLimits(t *testing.T) {
 		"within limits": {limits: service.Resources{MemoryBytes: 256 << 20, MaxProcesses: 9}, script: allocate + "&&" + fork},
 		"memory":        {limits: service.Resources{MemoryBytes: 16 << 20}, script: allocate, fails: true, ooms: true},
 		"processes":     {limits: service.Resources{MaxProcesses: 1}, script: fork, fails: true},
-		"survivor": {script: "setsid env -i sleep 60 >/dev/null 2>&1 &"},
+		"survivor":      {script: "setsid env -i sleep 60 >/dev/null 2>&1 &"},
 		"cpu":           {limits: service.Resources{MilliCPU: 20}, script: throttled},
 	} {
 		g := h.Group(rand.Text())

@@ -31,7 +31,7 @@ type portEntry struct {
 }
 
 const (
-	rootDir = "/run/fairlead-ports" // private, so that services cannot take or lock its entries
+	rootDir   = "/run/fairlead-ports" // private, so that services cannot take or lock its entries
 	sharedDir = "/tmp/fairlead-ports"
 )
 
