@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -55,7 +53,7 @@ func createTraversable(dir string) error {
 	if err := os.Chmod(temp, 0o711); err != nil {
 		return err
 	}
-	return unix.Renameat2(unix.AT_FDCWD, temp, unix.AT_FDCWD, dir, unix.RENAME_NOREPLACE)
+	return os.Rename(temp, dir)
 }
 
 // walkFromRoot visits the ancestors of dir and then dir, until the first error.
