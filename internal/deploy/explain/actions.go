@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // suggestRetireAfter is how long a gateway must be unreachable before retiring it is suggested.
@@ -75,7 +76,19 @@ func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
 	if n := count[service.InstanceUnhealthy]; n > 0 && r.Template.Probes.Liveness.Type == "" {
 		out.Add("NoLivenessProbe", "{count} of {total} instances of {revision} are unhealthy, and it has no liveness probe. "+
 			"If they are hung, run `fairlead restart {service}`. To restart hung instances automatically: "+
-			"`fairlead deploy {service} --liveness-probe httpGet.path=/healthz`.", n, len(r.Slots), r.Name, r.Service)
+			"`fairlead deploy {service} --liveness-probe {probe}`.",
+			n, len(r.Slots), r.Name, r.Service, exampleProbe(r.Template.Protocol))
 	}
 	return out
+}
+
+// exampleProbe returns a value for --liveness-probe that suits a protocol.
+func exampleProbe(protocol view.Protocol) string {
+	switch protocol {
+	case view.GRPC:
+		return "grpc"
+	case view.TCP:
+		return "tcpSocket"
+	}
+	return "httpGet.path=/healthz"
 }

@@ -278,6 +278,11 @@ func TestExplain_RestartAdvice(t *testing.T) {
 	f.Verdicts = map[string]service.InstanceHealth{process.ID: service.InstanceUnhealthy}
 	wantLines(t, Explain(f), "processes", "Process state=unhealthy")
 	wantLines(t, Explain(f), "actions", "NoLivenessProbe revision=shop-00001 count=1")
+	for protocol, want := range map[view.Protocol]string{"": "httpGet.path=/healthz", view.GRPC: "grpc", view.TCP: "tcpSocket"} {
+		if got := exampleProbe(protocol); got != want {
+			t.Errorf("the probe for protocol %q is %s, want %s", protocol, got, want)
+		}
+	}
 
 	process.EarlyExits, process.LiveFor = 3, time.Second
 	wantLines(t, Explain(f), "processes", "Process state=crash-loop")

@@ -64,6 +64,10 @@ func (b EjectionBlocker) describe(c *Params, a *assessment) string {
 		return ""
 	case BelowThreshold:
 		reason = "ejection requires " + formatPercent(c.ErrorRateThreshold) + " (errorRateThreshold), both on average and in the last few seconds"
+		if a.errorRate >= c.ErrorRateThreshold {
+			return fmt.Sprintf("not ejected (%s): %s of requests failed earlier, but %s in the last few seconds",
+				b, formatPercent(a.errorRate), formatPercent(a.recentErrorRate))
+		}
 	case TooFewResults:
 		reason = "there are too few recent requests to be sure"
 	case NoPeers:
