@@ -50,18 +50,20 @@ func (f *fileCertificate) load() error {
 	return nil
 }
 
-// reload calls load and updates f.problem. It returns an error once for each run of failures.
-func (f *fileCertificate) reload() error {
+// reload calls load and updates f.problem. It reports whether the certificate or the problem changed,
+// and returns the problem.
+func (f *fileCertificate) reload() (changed bool, problem error) {
+	before := f.cert.Load()
 	err := f.load()
 	if err == nil {
 		f.failures = 0
-		f.problem.Store(nil)
-		return nil
+		return f.problem.Swap(nil) != nil || f.cert.Load() != before, nil
 	}
-	if f.failures++; f.failures > toleratedFailures && f.problem.Swap(&err) == nil {
-		return err
+	if f.failures++; f.failures <= toleratedFailures {
+		return false, nil
 	}
-	return nil
+	old := f.problem.Swap(&err)
+	return old == nil || (*old).Error() != err.Error(), err
 }
 
 func parseKeyPair(certPEM, keyPEM []byte) (*tls.Certificate, error) {

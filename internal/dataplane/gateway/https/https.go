@@ -94,7 +94,11 @@ func (m *Manager) setPort(port uint16) {
 
 func (m *Manager) reloadFiles() {
 	for _, f := range m.files {
-		if err := f.reload(); err != nil {
+		switch changed, err := f.reload(); {
+		case !changed:
+		case err == nil:
+			m.cfg.Log.Info("loaded a TLS certificate", "file", f.CertFile, "expires", f.cert.Load().Leaf.NotAfter)
+		default:
 			m.reloadFailures.Add(1)
 			m.cfg.Log.Error("keeping the previous TLS certificate", "error", err)
 		}

@@ -121,3 +121,26 @@ func TestManager_ReloadsFiles(t *testing.T) {
 		}
 	})
 }
+
+func TestManager_LogsEachChangeOnce(t *testing.T) {
+	var log strings.Builder
+	pair := newPair(t, day)
+	m, err := New(Config{Files: []KeyPair{pair}, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	must(t, err)
+	check := func(step, level string, errs ...error) {
+		t.Helper()
+		must(t, errs...)
+		log.Reset()
+		for range toleratedFailures + 2 {
+			m.reloadFiles()
+		}
+		if got := log.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, "level="+level) {
+			t.Errorf("%s: logged %q, want one %s line", step, got, level)
+		}
+	}
+	backup, next := pair.CertFile+".old", newPair(t, day)
+	check("missing", "ERROR", os.Rename(pair.CertFile, backup))
+	check("junk", "ERROR", os.WriteFile(pair.CertFile, []byte("junk"), 0o600))
+	check("restored", "INFO", os.Rename(backup, pair.CertFile))
+	check("renewed", "INFO", os.Rename(next.CertFile, pair.CertFile), os.Rename(next.KeyFile, pair.KeyFile))
+}
