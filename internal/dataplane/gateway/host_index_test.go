@@ -33,6 +33,9 @@ func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
 		"a.corp.test":            {"", "admin"},
 		"gone.localhost":         {"", "gone"},
 
+		"xn----7sb.example.com":        {"any", "any"},
+		"blue---xn----7sb.example.com": {"any blue", "any blue"},
+
 		"example.com": {}, ".example.com": {}, "*.example.com": {}, "a.b.example.com": {},
 		"red---a.example.com": {}, "---a.example.com": {}, "blue---shop.example.com": {},
 		"pay.test": {}, "pay.localhost": {}, "blue---pay.test": {}, "future.localhost": {},

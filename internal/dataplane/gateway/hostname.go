@@ -7,12 +7,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// localSuffix forms every service's default host name, NAME.localhost.
-const localSuffix = ".localhost"
-
-// tagSeparator separates a tag from a host name: TAG---HOST.
-const tagSeparator = "---"
-
 // normalizeHostname lowercases a Host header and removes its port and trailing dot. It allocates only
 // to change case.
 func normalizeHostname(h string) string {
@@ -33,15 +27,15 @@ func normalizeHostname(h string) string {
 }
 
 func validateHostname(h string) error {
-	switch {
+	switch _, _, tagged := naming.CutTag(h); {
 	case h == "":
 		return fmt.Errorf("host name is empty")
 	case len(h) > 253:
 		return fmt.Errorf("host name %.40q… is longer than 253 bytes", h)
 	case normalizeHostname(h) != h:
 		return fmt.Errorf("host name %q must be lowercase, with no port or trailing dot", h)
-	case strings.Contains(h, tagSeparator):
-		return fmt.Errorf("host name %q must not contain %q, which is reserved for tags", h, tagSeparator)
+	case tagged:
+		return fmt.Errorf("host name %q has the form TAG---NAME, which is reserved for tags", h)
 	}
 	for label := range strings.SplitSeq(strings.TrimPrefix(h, naming.WildcardPrefix), ".") {
 		if err := validateDNSLabel(label); err != nil {

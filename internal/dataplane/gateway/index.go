@@ -91,7 +91,7 @@ func indexHosts(routes []routetable.Route, services map[string]*service, limit r
 	routes = slices.DeleteFunc(slices.Clone(routes), func(r routetable.Route) bool { return r.Visibility > limit })
 	for _, r := range routes {
 		if !r.Deleted {
-			ix.add(r.Service+localSuffix, services[r.Service])
+			ix.add(naming.LocalHost(r.Service), services[r.Service])
 		}
 	}
 	for _, r := range routes {
@@ -99,7 +99,7 @@ func indexHosts(routes []routetable.Route, services map[string]*service, limit r
 			ix.add(h, services[r.Service])
 		}
 		if r.Deleted {
-			ix.add(r.Service+localSuffix, services[r.Service])
+			ix.add(naming.LocalHost(r.Service), services[r.Service])
 		}
 	}
 	slices.Sort(ix.names)
@@ -125,11 +125,7 @@ func (ix *hostIndex) add(host string, svc *service) {
 // find returns the target for a Host header. An exact name wins over a wildcard, which matches one
 // label. TAG---HOST selects a tag of the service that HOST selects.
 func (ix *hostIndex) find(host string) (target, bool) {
-	host = normalizeHostname(host)
-	tag, name, tagged := strings.Cut(host, tagSeparator)
-	if !tagged {
-		tag, name = "", host
-	}
+	tag, name, tagged := naming.CutTag(normalizeHostname(host))
 	svc := ix.exact[name]
 	if svc == nil {
 		if label, domain, _ := strings.Cut(name, "."); naming.IsDNSLabel(label) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -54,8 +55,8 @@ func validateSplits(splits []routetable.Split) error {
 			if err := validateDNSLabel(s.Tag); err != nil {
 				return fmt.Errorf("tag: %w", err)
 			}
-			if strings.Contains(s.Tag, tagSeparator) {
-				return fmt.Errorf("tag %q must not contain %q", s.Tag, tagSeparator)
+			if strings.Contains(s.Tag, naming.TagSeparator) {
+				return fmt.Errorf("tag %q must not contain %q", s.Tag, naming.TagSeparator)
 			}
 		}
 		tags[s.Tag] = true

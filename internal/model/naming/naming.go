@@ -16,6 +16,7 @@ const (
 	TagSeparator   = "---"
 	WildcardPrefix = "*."
 	LocalDomain    = "localhost"
+	punycodePrefix = "xn--"
 )
 
 // CheckServiceName returns an error if name is not a valid service name.
@@ -43,10 +44,22 @@ func CheckTag(service, tag string) error {
 		return Invalidf(hint, "tag %q is not a DNS label", tag)
 	case strings.Contains(tag, TagSeparator):
 		return Invalidf(hint, "tag %q must not contain the tag separator %q", tag, TagSeparator)
+	case strings.HasPrefix(tag+TagSeparator, punycodePrefix):
+		return Invalidf(hint, "tag %q would make its host name look like an internationalized one", tag)
 	case len(tag) > maxLength:
 		return Invalidf(hint, "tag %q is too long: %s would not fit into a DNS label", tag, tag+TagSeparator+service)
 	}
 	return nil
+}
+
+// CutTag splits a lower-case host name of the form TAG---NAME, and returns any other as name. Only the
+// first label can have a tag, and not if it is Punycode, in which runs of dashes are common.
+func CutTag(host string) (tag, name string, tagged bool) {
+	tag, name, tagged = strings.Cut(host, TagSeparator)
+	if !tagged || strings.Contains(tag, ".") || strings.HasPrefix(host, punycodePrefix) {
+		return "", host, false
+	}
+	return tag, name, true
 }
 
 // IsDNSLabel reports whether s is a lower-case DNS label.
@@ -84,12 +97,12 @@ func NormalizeHostName(service, name string) (string, error) {
 			return "", Invalidf(hint, "host name %q is not a DNS name: invalid label %q", name, l)
 		}
 	}
+	if _, _, tagged := CutTag(n); tagged {
+		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
+	}
 	if owner := localhostService(labels); owner != "" && owner != service {
 		return "", Invalidf("NAME."+LocalDomain+" is reserved for service NAME; use another domain",
 			"host name %q is reserved for service %s", name, owner)
-	}
-	if strings.Contains(n, TagSeparator) {
-		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
 	}
 	return n, nil
 }
@@ -99,10 +112,6 @@ func localhostService(labels []string) string {
 	n := len(labels)
 	if n < 2 || labels[n-1] != LocalDomain {
 		return ""
-	}
-	_, name, tagged := strings.Cut(labels[n-2], TagSeparator)
-	if tagged {
-		return name
 	}
 	return labels[n-2]
 }
