@@ -124,3 +124,13 @@ func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
 		})
 	}
 }
+
+func TestAbandonedRequest_HTTP2ControlFramesAreNoAnswer(t *testing.T) {
+	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = time.Nanosecond })
+	a := &hangingBackend{in: make(chan struct{})}
+	r.serveAt(r.dualBackend(a), "http2", 1)
+	caller := r.sendHanging(a, hangRequest)
+	r.addHealthyPeer()
+	caller.Close()
+	r.awaitMetric(1, "fairlead_gateway_unanswered_total")
+}

@@ -112,11 +112,27 @@ func (c *Call) doHTTP2(req *http.Request) (*http.Response, error) {
 		}
 		return nil, err
 	}
-	c.response = resp.Body
+	c.conn.pool.reads.Add(1)
+	c.response, resp.Body = resp.Body, http2Body{resp.Body, c.conn.pool}
 	if _, sent := c.SentAt(); !sent { // net/http ignores the context while it sends the body
 		c.stopAbort = context.AfterFunc(req.Context(), func() { c.response.Close() })
 	}
 	return resp, nil
+}
+
+// http2Body counts the reads of a response for [Pool.Reads]. Reads of an HTTP/2 socket do not count,
+// because a server whose handlers hang still sends pings and other control frames.
+type http2Body struct {
+	io.ReadCloser
+	pool *Pool
+}
+
+func (b http2Body) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if n > 0 {
+		b.pool.reads.Add(1)
+	}
+	return n, err
 }
 
 // streamDeclined reports whether an HTTP/2 server guarantees that it did not process a request.

@@ -102,7 +102,9 @@ func (c *conn) Read(b []byte) (int, error) {
 	if n > 0 {
 		c.received.Add(int64(n))
 		c.pool.bytes.Add(uint64(n))
-		c.pool.reads.Add(1)
+		if !c.http2 { // see http2Body
+			c.pool.reads.Add(1)
+		}
 	}
 	if err != nil {
 		c.readFailed.Store(true)

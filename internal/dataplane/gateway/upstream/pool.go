@@ -54,7 +54,7 @@ func NewPool(address string) *Pool {
 // Address returns the instance's address.
 func (p *Pool) Address() string { return p.address }
 
-// Reads returns a counter that increases whenever the instance sends data.
+// Reads returns a counter that increases whenever the instance sends part of a response.
 func (p *Pool) Reads() uint64 { return p.reads.Load() }
 
 // FlushBytes returns the number of bytes sent and received since its last call.
