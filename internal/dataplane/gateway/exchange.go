@@ -42,8 +42,10 @@ type result struct {
 
 // ServeHTTP proxies one request.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	g.inflight.Add(1)
-	defer g.inflight.Done()
+	if !g.inflight.TryRLock() { // a handler can start after the server has closed its connection
+		panic(http.ErrAbortHandler)
+	}
+	defer g.inflight.RUnlock()
 	x := &exchange{g: g, w: w, r: r, start: time.Now()}
 	x.body.x, x.interim.x, x.entry.UserData = x, x, &x.entry
 	x.info = inspectRequest(r, x.start)
@@ -121,7 +123,7 @@ func (x *exchange) acquireInstance(retry bool) bool {
 			x.g.router.awaitTableUpdate()
 			retry = true
 		default:
-			x.respondQueueFullOrTimeout(t.reason)
+			x.failRejected(t.reason)
 			return false
 		}
 	}
@@ -183,7 +185,7 @@ func (x *exchange) leaveQueue(gq *groupQueue) {
 	}
 }
 
-func (x *exchange) respondQueueFullOrTimeout(reason dispatch.Reason) {
+func (x *exchange) failRejected(reason dispatch.Reason) {
 	x.result.unroutable = true
 	if reason == dispatch.NoInstances {
 		x.fail(http.StatusServiceUnavailable, "no-instances", "service "+x.svc.name+" has no instance that accepts connections")

@@ -48,9 +48,10 @@ func FuzzCreditMessages(f *testing.F) {
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: "a", Credits: 2}}})
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{Instance: "a"}}}, offer)
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: "a"}}}, offer)
+	add(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{}}})
 	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRequestRouter(nil, "")}
+		g := &Gateway{log: slog.New(slog.DiscardHandler), metrics: newMetrics(), router: newRequestRouter(nil, "")}
 		g.router.applyTable(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
 			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))

@@ -33,7 +33,7 @@ type Gateway struct {
 	httpServer   *http.Server
 	grpc         *grpc.Server
 
-	inflight sync.WaitGroup // requests
+	inflight sync.RWMutex   // read-locked by each request, and locked for good by drain
 	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
 	stopping chan struct{}
 	aborted  context.Context // done once the drain timeout has expired
@@ -124,6 +124,7 @@ func (g *Gateway) newHTTPServer() *http.Server {
 
 func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 	opts := []grpc.ServerOption{
+		grpc.WaitForHandlers(true), // so that nothing is added to g.closing after Stop
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 	}
@@ -184,7 +185,7 @@ func (g *Gateway) drain() {
 		}
 	}
 	defer context.AfterFunc(ctx, g.abort)() // Shutdown does not wait for tunnels
-	g.inflight.Wait()
+	g.inflight.Lock()
 	if g.cfg.OnDrained != nil {
 		g.cfg.OnDrained()
 	}

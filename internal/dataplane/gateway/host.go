@@ -91,7 +91,10 @@ func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*ho
 }
 
 // detachHost unregisters the outbox of a closed stream. A newer stream from h is unaffected.
+// Once it returns, no message from the closed stream is applied.
 func (rt *requestRouter) detachHost(h *host, box *outbox) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h.outbox.CompareAndSwap(box, nil)

@@ -41,10 +41,14 @@ func (a *attempt) forwardResponse(resp *http.Response) error {
 }
 
 // copyBody forwards each part of the body as it arrives. net/http flushes the last one.
-func (a *attempt) copyBody(resp *http.Response) error {
+func (a *attempt) copyBody(resp *http.Response) (err error) {
 	x := a.exchange
 	buf := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer copyBuffers.Put(buf)
+	defer func() {
+		if err == nil { // the HTTP/2 server may still be reading buf after a failed write
+			copyBuffers.Put(buf)
+		}
+	}()
 	for {
 		x.watchdog.set(instanceTimeout, time.Now().Add(x.svc.firstByteTimeout()))
 		n, err := resp.Body.Read(buf[:])

@@ -70,7 +70,10 @@ func TestSlowBody_TrickleReturns408(t *testing.T) {
 }
 
 func TestSlowBody_AllowedAfterResponseStarts(t *testing.T) {
-	const timeout = 3 * time.Second // enough for the response to start on a busy machine
+	withFirstByteLimit(t, pauseUploadAfterResponseStarts)
+}
+
+func pauseUploadAfterResponseStarts(t *testing.T, timeout time.Duration) (inTime bool) {
 	r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = timeout })
 	r.serveRaw(1, func(c net.Conn) {
 		q, err := http.ReadRequest(bufio.NewReader(c))
@@ -85,12 +88,15 @@ func TestSlowBody_AllowedAfterResponseStarts(t *testing.T) {
 	c := r.dialTCP(chunkedPost + "1\r\na\r\n")
 	br := bufio.NewReader(c)
 	resp, err := http.ReadResponse(br, nil)
+	if err == nil && resp.StatusCode == http.StatusRequestTimeout {
+		return false
+	}
 	if err != nil || resp.StatusCode != 200 {
 		t.Fatalf("response = %v, %v", resp, err)
 	}
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(resp.Body, first); err != nil {
-		t.Fatal(err)
+		return false
 	}
 	rest := make(chan string, 1)
 	go func() {
@@ -99,12 +105,13 @@ func TestSlowBody_AllowedAfterResponseStarts(t *testing.T) {
 	}()
 	select {
 	case got := <-rest:
-		t.Fatalf("the response finished early with %q", got)
-	case <-time.After(timeout + time.Second):
+		t.Logf("the response finished early with %q", got)
+		return false
+	case <-time.After(2 * timeout):
 	}
 	mustWrite(t, c, "2\r\nbc\r\n0\r\n\r\n")
 	if got := <-rest; got != "abc<nil>" {
 		t.Errorf("remaining body = %q, want abc", got)
 	}
-	mustWrite(t, c, "GET / HTTP/1.1\r\nHost: hello.localhost\r\nConnection: close\r\n\r\n")
+	return true
 }
