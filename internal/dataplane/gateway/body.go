@@ -134,10 +134,9 @@ func (b *requestBody) complete() bool {
 }
 
 // endsConnection reports whether what follows on an HTTP/1 connection must not be parsed as a
-// request. That is so after an unfinished body. It is also so after a chunked body that had a
-// Content-Length (RFC 9112, 6.1); net/http hides that field, so every chunked body counts.
+// request.
 func (b *requestBody) endsConnection() bool {
-	return b.x.r.ProtoMajor == 1 && (b.x.r.ContentLength < 0 || !b.complete())
+	return headers.AmbiguousFraming(b.x.r) || b.x.r.ProtoMajor == 1 && !b.complete()
 }
 
 // stop ends all reading from the client.

@@ -28,7 +28,6 @@ var clientScripts = map[string][]clientWrite{
 	"one byte of the next request":   {{text: "GET /slow HTTP/1.1\r\nHost: hello.localhost\r\n\r\nG"}, {after: "/slow", text: lastRequest[1:]}},
 	"connection: close":              {{text: lastRequest}},
 	"HTTP/1.0":                       {{text: "GET /a HTTP/1.0\r\nHost: hello.localhost\r\n\r\n"}},
-	"HTTP/1.0, kept alive":           {{text: "GET /a HTTP/1.0\r\nHost: hello.localhost\r\nConnection: keep-alive\r\n\r\n"}, {after: "/a", text: lastRequest}},
 	"HEAD":                           {{text: "HEAD /a HTTP/1.1\r\nHost: hello.localhost\r\n\r\n" + lastRequest}},
 	"a body in chunks":               {{text: "POST /a HTTP/1.1\r\nHost: hello.localhost\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"}},
 	"chunks, one by one":             {{text: "POST /a HTTP/1.1\r\nHost: hello.localhost\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nab"}, {text: "c\r\n0\r"}, {text: "\n\r\n"}},

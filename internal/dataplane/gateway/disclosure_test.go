@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
@@ -59,6 +60,34 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 				if got := strings.Contains(fmt.Sprint(resp.Header, body), "secret"); got != tc.details {
 					t.Errorf("%s: details = %v, want %v: %s", name, got, tc.details, body)
 				}
+			}
+		})
+	}
+}
+
+func TestErrorResponse_NoDetailsOnOtherPaths(t *testing.T) {
+	behindProxy := func(c *gateway.Config) {
+		trustLoopback(c)
+		c.Listeners.ProxyProtocol = true
+	}
+	allInterfaces := func(c *gateway.Config) { c.Listeners.Internal = "0.0.0.0:0" }
+	for name, tc := range map[string]struct {
+		configure func(*gateway.Config)
+		kind      listener.Kind
+		preamble  string
+	}{
+		"remote PROXY source":  {behindProxy, listener.HTTP, "PROXY TCP4 192.0.2.1 127.0.0.1 1 80\r\n"},
+		"unknown PROXY source": {behindProxy, listener.HTTP, "PROXY UNKNOWN\r\n"},
+		"plain TCP proxy":      {trustLoopback, listener.HTTP, ""},
+		"second listener":      {allInterfaces, listener.Internal, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newFixture(t, tc.configure)
+			r.tables.publish(1, route("secret", 1))
+			address := fmt.Sprint("127.0.0.1:", r.g.Addr(tc.kind).(*net.TCPAddr).Port)
+			got := transcript(t, address, []clientWrite{{text: tc.preamble + lastRequest}})
+			if !strings.Contains(got, "unknown-host") || strings.Contains(got, "secret") {
+				t.Errorf("response = %q, want unknown-host without details", got)
 			}
 		})
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upload"
 )
 
@@ -114,11 +115,7 @@ func (x *exchange) abort() {
 
 // isLocalClient reports whether the request came to a loopback listener and not through a proxy.
 func (x *exchange) isLocalClient() bool {
-	if x.info.proxied {
-		return false
-	}
-	addr, ok := x.g.PublicAddr().(*net.TCPAddr)
-	return ok && addr.IP.IsLoopback()
+	return !x.info.proxied && listener.IsLocal(x.r)
 }
 
 // unknownHostMessage returns the 404 text, which lists known host names and a next step.
@@ -139,5 +136,6 @@ func unknownHostMessage(ix *hostIndex, r *http.Request) string {
 	if a, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		at = a.String()
 	}
-	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", ix.names[0], at)
+	example := strings.Replace(ix.names[0], "*", "www", 1)
+	return text + fmt.Sprintf("; try: curl -H 'Host: %s' http://%s/", example, at)
 }

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/net/http/httpguts"
-
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 )
 
@@ -52,8 +50,8 @@ func (x *exchange) prepareRequest() bool {
 		x.fail(http.StatusMethodNotAllowed, "bad-request", "method CONNECT is not proxied")
 		return false
 	}
-	if !validTarget(r) {
-		x.fail(http.StatusBadRequest, "bad-request", "invalid method, host or path")
+	if err := headers.CheckRequest(r); err != nil {
+		x.fail(http.StatusBadRequest, "bad-request", err.Error())
 		return false
 	}
 	if x.info.grpc { // streams may be idle for any time before their own deadline
@@ -68,13 +66,6 @@ func (x *exchange) prepareRequest() bool {
 	headers.TrustedProxies(x.g.cfg.TrustedProxies).Rewrite(r)
 	r.Header["X-Request-Id"] = x.info.id
 	return true
-}
-
-// validTarget reports whether r can be expressed in both HTTP versions. The HTTP/2 server accepts
-// values that would corrupt an HTTP/1.1 request line.
-func validTarget(r *http.Request) bool {
-	return httpguts.ValidHeaderFieldName(r.Method) && httpguts.ValidHostHeader(r.Host) &&
-		r.URL.Opaque == "" && !strings.Contains(r.RequestURI, " ")
 }
 
 // buildRequest fills in the request to send to the instance. Attempts share the header, which

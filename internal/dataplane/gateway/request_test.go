@@ -99,9 +99,22 @@ func TestUpgrade_NegotiatesProtocolWithoutH2C(t *testing.T) {
 func TestRequest_AmbiguousFramingEndsConnection(t *testing.T) {
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
-	c := r.dial("POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 70\r\n" +
-		"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + lastRequest)
-	wantSingleResponse(t, c, "200", "ok")
+	for _, head := range []string{
+		"POST / HTTP/1.1\r\nContent-Length: 70", "POST / HTTP/1.0\r\nContent-Length: 5", "GET / HTTP/1.0",
+	} {
+		b, err := io.ReadAll(r.dial(head + "\r\nHost: hello.localhost\r\nConnection: keep-alive\r\n" +
+			"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + lastRequest))
+		if s := string(b); err != nil || strings.Count(s, "HTTP/1.") != 1 || !strings.HasSuffix(s, "ok") {
+			t.Errorf("%q: got %q, %v; want one response", head, s, err)
+		}
+	}
+}
+
+func TestRequest_MalformedIsRejected(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 1, respondWith("ok"))
+	resp, body := r.get("hello.localhost:evil.test", "/")
+	wantResponse(t, resp, body, http.StatusBadRequest, "bad-request")
 }
 
 func TestRequest_TargetIsUnchanged(t *testing.T) {

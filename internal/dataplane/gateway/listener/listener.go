@@ -94,7 +94,7 @@ func (s *Set) Close() error {
 // ConnContext, or from ConnState for a new connection.
 func (s *Set) Serve(srv *http.Server, wrap func(l net.Listener, name string) net.Listener) error {
 	srv.BaseContext = func(l net.Listener) context.Context {
-		return context.WithValue(context.Background(), kindKey{}, l.(kindListener).kind)
+		return context.WithValue(context.Background(), listenerKey{}, l)
 	}
 	if addr, ok := s.Addr(HTTPS).(*net.TCPAddr); ok {
 		stop := s.cfg.Certificates.Start(addr)
@@ -110,17 +110,35 @@ func (s *Set) Serve(srv *http.Server, wrap func(l net.Listener, name string) net
 		if kind == HTTPS {
 			l = tls.NewListener(l, s.cfg.Certificates.TLSConfig())
 		}
-		go func() { errs <- srv.Serve(kindListener{l, kind}) }()
+		go func() { errs <- srv.Serve(servedListener{l, kind, s.trusted}) }()
 	}
 	return <-errs
 }
 
-type kindListener struct {
+// servedListener is a listener with the properties that apply to its requests.
+type servedListener struct {
 	net.Listener
-	kind Kind
+	kind    Kind
+	trusted networks
 }
 
-type kindKey struct{}
+type listenerKey struct{}
+
+// listenerOf returns the listener that received r, or the zero value if no [Set] did.
+func listenerOf(r *http.Request) servedListener {
+	l, _ := r.Context().Value(listenerKey{}).(servedListener)
+	return l
+}
 
 // IsInternal reports whether r arrived on the internal listener.
-func IsInternal(r *http.Request) bool { return r.Context().Value(kindKey{}) == Internal }
+func IsInternal(r *http.Request) bool { return listenerOf(r).kind == Internal }
+
+// IsLocal reports whether r arrived on a listener that is bound to loopback, from a loopback address
+// that is not a trusted proxy. If there was a PROXY header, its source address counts.
+func IsLocal(r *http.Request) bool {
+	l := listenerOf(r)
+	return l.Listener != nil && loopback.contain(l.Addr().String()) &&
+		loopback.contain(r.RemoteAddr) && !l.trusted.contain(r.RemoteAddr)
+}
+
+var loopback = networks{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}

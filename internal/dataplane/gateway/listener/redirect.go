@@ -6,14 +6,21 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
 )
 
 // interceptPlainHTTP answers ACME challenges and sends redirects on the public HTTP listener.
 func (s *Set) interceptPlainHTTP(next http.Handler, httpsPort int) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		plain := r.Context().Value(kindKey{}) == HTTP
-		if plain && (s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort)) {
-			return
+		if listenerOf(r).kind == HTTP {
+			if headers.AmbiguousFraming(r) {
+				w.Header().Set("Connection", "close")
+			}
+			if s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort) {
+				return
+			}
+			w.Header().Del("Connection") // next may send informational responses first
 		}
 		next.ServeHTTP(w, r)
 	})

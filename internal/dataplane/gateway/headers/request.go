@@ -1,0 +1,46 @@
+package headers
+
+import (
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// CheckRequest returns an error for the malformed requests that net/http accepts. Some of them would
+// corrupt an HTTP/1.1 request line.
+func CheckRequest(r *http.Request) error {
+	switch {
+	case !httpguts.ValidHeaderFieldName(r.Method):
+		return errors.New("invalid method")
+	case !validHost(r.Host):
+		return errors.New("invalid host or port")
+	case r.URL.Opaque != "", strings.Contains(r.RequestURI, " "),
+		r.URL.Path == "*" && r.Method != http.MethodOptions:
+		return errors.New("invalid path")
+	}
+	for _, value := range r.Header["Content-Length"] {
+		if n, err := strconv.ParseUint(value, 10, 63); err != nil || int64(n) != r.ContentLength {
+			return errors.New("the body does not match its Content-Length")
+		}
+	}
+	return nil
+}
+
+func validHost(host string) bool {
+	afterIPv6 := host
+	if strings.HasPrefix(host, "[") {
+		_, afterIPv6, _ = strings.Cut(host, "]")
+	}
+	_, port, _ := strings.Cut(afterIPv6, ":")
+	return httpguts.ValidHostHeader(host) && strings.TrimLeft(port, "0123456789") == ""
+}
+
+// AmbiguousFraming reports whether an earlier proxy may disagree about where r ends, so that the
+// connection must not be reused (RFC 9112, 6.1). net/http hides the Content-Length of a chunked
+// request and the Transfer-Encoding of an HTTP/1.0 request, so all requests of both kinds count.
+func AmbiguousFraming(r *http.Request) bool {
+	return r.ProtoMajor == 1 && (r.ProtoMinor == 0 || r.ContentLength < 0)
+}
