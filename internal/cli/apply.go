@@ -13,7 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -67,13 +67,29 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return nil
 	case err != nil:
 		return err
-	case !cmd.DryRun:
-		return cmd.apply(c, cl, set)
 	}
-	if _, err = set.printDifferences(c, cl, false); err == nil {
-		fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. Nothing was changed.")
+	complete, err := set.checkReferences(c, cl)
+	switch {
+	case err != nil:
+		return err
+	case cmd.DryRun:
+		return set.printDryRun(c, cl, complete)
+	case !complete:
+		return errcode.New(errcode.Invalid, "", "the manifests need secrets or revisions that do not exist; nothing was changed")
 	}
-	return err
+	return cmd.apply(c, cl, set)
+}
+
+func (set manifestSet) printDryRun(c *invocation, cl *client, complete bool) error {
+	if _, err := set.printDifferences(c, cl, false); err != nil {
+		return err
+	}
+	verdict := "valid"
+	if !complete {
+		verdict += ", but cannot be applied until the secrets and revisions above exist"
+	}
+	fmt.Fprintf(c.env.Stderr, "Dry run: the manifests are %s. Nothing was changed.\n", verdict)
+	return nil
 }
 
 // apply sets the secrets, submits each service and then waits for the rollouts.
@@ -98,9 +114,11 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	return c.applyExitError(written, failed)
 }
 
-func (inv *invocation) applySecrets(cl *client, secrets map[string]service.SecretValues) (written bool, _ error) {
+func (inv *invocation) applySecrets(cl *client, secrets map[string]manifest.Secret) (written bool, _ error) {
 	for _, name := range slices.Sorted(maps.Keys(secrets)) {
-		resp, err := cl.secrets.SetSecret(inv.ctx, connect.NewRequest(&fairleadv1.SetSecretRequest{Name: name, Values: secrets[name]}))
+		resp, err := cl.secrets.SetSecret(inv.ctx, connect.NewRequest(&fairleadv1.SetSecretRequest{
+			Name: name, Namespace: secrets[name].Namespace, Values: secrets[name].Values,
+		}))
 		if err != nil {
 			return written, fmt.Errorf("secret %s: %w", name, apiError(err))
 		}

@@ -123,7 +123,7 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
 	for _, label := range cmd.Label {
-		if key, _, assigned := strings.Cut(label, "="); assigned && manifest.IsSetting(key) {
+		if key, value, assigned := strings.Cut(label, "="); assigned && manifest.IsSetting(key, value) {
 			return errcode.New(errcode.Invalid, "use a flag such as --visibility or --instances, or a manifest",
 				"label %s would have no effect", key)
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path"
 	"regexp"
 	"slices"
 	"strconv"
@@ -37,13 +38,14 @@ func parseIfGiven[T any](setting *T, name string, flag *string, parse func(strin
 }
 
 type programFlags struct {
-	Source     *string `name:"source" placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
-	Image      *string `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. An empty value removes it."`
-	Entrypoint *string `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
-	Port       *int    `name:"port" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
-	PullSecret *string `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
-	Dir        *string `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
-	User       *string `name:"user" placeholder:"USER" help:"User that the instances run as."`
+	Source     *string  `name:"source" placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
+	Image      *string  `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. An empty value removes it."`
+	Entrypoint *string  `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
+	Port       *int     `name:"port" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
+	PullSecret *string  `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
+	Dir        *string  `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
+	User       *string  `name:"user" placeholder:"USER" help:"User that the instances run as."`
+	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro]" help:"Mount a host volume in the container, and run only on hosts that have it; PATH- removes it. May be repeated."`
 }
 
 // apply sets what t runs. words are the arguments after --, and source is the digest of --source.
@@ -54,8 +56,9 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	setIfGiven(&t.Dir, f.Dir)
 	setIfGiven(&t.User, f.User)
 	if !t.IsContainer() {
-		if f.Entrypoint != nil || f.Port != nil || f.PullSecret != nil {
-			return naming.Invalidf("other programs must listen on $PORT", "--entrypoint, --port and --pull-secret need --image")
+		if f.Entrypoint != nil || f.Port != nil || f.PullSecret != nil || f.Volume != nil {
+			return naming.Invalidf("other programs listen on $PORT, and use the host's files directly",
+				"--entrypoint, --port, --pull-secret and --volume need --image")
 		}
 		if len(words) > 0 {
 			t.Command, t.Artifact = slices.Clone(words), ""
@@ -69,6 +72,32 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	}
 	if len(words) > 0 {
 		t.Container.Args = words
+	}
+	return editVolumes(&t.Container, f.Volume)
+}
+
+// volumeFlagSyntax allows colons in the name, which is SERVER:PATH for an NFS export.
+var volumeFlagSyntax = regexp.MustCompile(`^(?:([^/].*):(/[^:]*)(:ro|:rw)?|(/.*)-)$`)
+
+// editVolumes applies the --volume flags. A replaced mount keeps its position.
+func editVolumes(c *service.Container, flags []string) error {
+	c.Volumes = slices.Clone(c.Volumes)
+	for _, flag := range flags {
+		m := volumeFlagSyntax.FindStringSubmatch(flag)
+		if m == nil {
+			return naming.Invalidf("use NAME:/PATH[:ro] for a volume that hosts declare with --volume NAME=DIR, "+
+				"or /PATH- to remove it", "invalid --volume value %q", flag)
+		}
+		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro"}
+		samePath := func(v service.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
+		switch i := slices.IndexFunc(c.Volumes, samePath); {
+		case mount.Name == "":
+			c.Volumes = slices.DeleteFunc(c.Volumes, samePath)
+		case i >= 0:
+			c.Volumes[i] = mount
+		default:
+			c.Volumes = append(c.Volumes, mount)
+		}
 	}
 	return nil
 }

@@ -11,7 +11,6 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -36,6 +35,9 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	if err := set.buildRequests(c, cl, false); err != nil {
 		return err
 	}
+	if _, err := set.checkReferences(c, cl); err != nil {
+		return err
+	}
 	changed, err := set.printDifferences(c, cl, cmd.ShowEnv)
 	if err == nil && changed {
 		return exitError{ExitFailed}
@@ -43,33 +45,30 @@ func (cmd *diffCmd) Run(c *invocation) error {
 	return err
 }
 
-// printDifferences prints what the requests would change, and warns about references to things that
-// do not exist yet.
+// printDifferences prints what the requests would change.
 func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool) (changed bool, err error) {
 	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
 		fmt.Fprintf(c.env.Stderr, "secret %s would be set; its values are not compared\n", name)
 	}
 	diffs := []manifest.Difference{}
 	for _, s := range set.services {
-		rotated, err := set.compareSecrets(c, cl, s)
-		if err = cmp.Or(err, s.resolveTraffic(c, cl)); err != nil {
+		rotated, err := s.compareSecrets(c, cl)
+		if err != nil {
 			return false, err
 		}
+		s.resolveTraffic()
 		diffs = append(diffs, slices.Concat(manifest.Diff(s.base, s.request, showEnv), rotated)...)
 	}
 	return len(diffs) > 0, c.out.printDifferences(diffs)
 }
 
 // compareSecrets returns the secrets whose newer versions would cause a new revision of s.
-func (set manifestSet) compareSecrets(c *invocation, cl *client, s *manifestService) (diffs []manifest.Difference, _ error) {
+func (s *manifestService) compareSecrets(c *invocation, cl *client) (diffs []manifest.Difference, _ error) {
 	t := servicepb.TemplateFromProto(s.request.GetTemplate())
 	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(s.base.GetTemplate()))
 	for _, ref := range t.Secrets {
 		resp, err := cl.secrets.GetSecret(c.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: ref.Name}))
 		if err = apiError(err); errors.Is(err, errcode.NotFound) {
-			if !ref.Optional && set.secrets[ref.Name] == nil {
-				fmt.Fprintf(c.env.Stderr, "warning: %s needs secret %s; create it first with `fairlead secret set`\n", s.Name, ref.Name)
-			}
 			continue
 		} else if err != nil {
 			return nil, err
@@ -92,26 +91,12 @@ func (set manifestSet) compareSecrets(c *invocation, cl *client, s *manifestServ
 
 // resolveTraffic rewrites the current and requested traffic targets to use the same name for each
 // revision.
-func (s *manifestService) resolveTraffic(c *invocation, cl *client) error {
-	own := s.request.GetTemplate().GetMetadata().GetName()
-	names := map[string]string{"": "", service.LatestRevision: "", own: own}
-	if s.base != nil {
-		resp, err := cl.ListRevisions(c.ctx, connect.NewRequest(&fairleadv1.ListRevisionsRequest{Service: s.Name}))
-		if err != nil {
-			return apiError(err)
-		}
-		for _, r := range resp.Msg.GetRevisions() {
-			names[r.GetName()], names[r.GetAlias()] = cmp.Or(r.GetAlias(), r.GetName()), r.GetAlias()
-		}
-	}
+func (s *manifestService) resolveTraffic() {
 	for _, t := range slices.Concat(s.base.GetTraffic(), s.request.GetTraffic()) {
-		if name, exists := names[t.GetRevision()]; exists {
+		if name, exists := s.revisionNames[t.GetRevision()]; exists {
 			t.Revision = name
-		} else {
-			fmt.Fprintf(c.env.Stderr, "warning: %s has no revision %q; deploy it first, or remove it from spec.traffic\n", s.Name, t.GetRevision())
 		}
 	}
-	return nil
 }
 
 func (p *printer) printDifferences(diffs []manifest.Difference) error {

@@ -8,7 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -34,7 +36,7 @@ func (cmd *getCmd) Run(c *invocation, cl *client) error {
 		s = redactEnv(s)
 	}
 	if c.out.format == "yaml" {
-		return manifest.Export(c.out, s)
+		return c.exportService(cl, s)
 	}
 	if !c.out.isTable() {
 		return c.out.printProto(s)
@@ -48,6 +50,22 @@ func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	sanitizeFields(status.Msg)
 	c.out.line("%-16s %s", "health", healthText(status.Msg.GetHealth()))
 	return nil
+}
+
+// exportService prints a manifest for s. Exposures and policies are stored apart from the service, so
+// it adds their restrictions to the manifest, or warns if it cannot.
+func (inv *invocation) exportService(cl *client, s *fairleadv1.Service) error {
+	status, err := cl.GetStatus(inv.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: s.GetService()}))
+	if err != nil {
+		return apiError(err)
+	}
+	switch alert.Reason(status.Msg.GetAccess().GetReason()) {
+	case exposure.ReasonClusterLocal:
+		s.ClusterLocal = true
+	case exposure.ReasonCallerRestricted, exposure.ReasonCorrupt:
+		fmt.Fprintf(inv.env.Stderr, "warning: the policy that restricts access to %s is not part of its manifest\n", s.GetService())
+	}
+	return manifest.Export(inv.out, s)
 }
 
 // redactEnv returns a copy of s with the values of environment variables redacted.

@@ -17,11 +17,13 @@ type instanceFlags struct {
 	PortRange   idRange    `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. Default: ${default}."`
 	Memory      memorySize `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
 	ImageCache  memorySize `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
+
+	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let containers mount an existing directory as the volume NAME. May be repeated."`
 }
 
 func (f instanceFlags) instanceOptions(isolate bool) options.Instances {
 	o := options.Instances{
-		InstanceDir: f.InstanceDir, Ports: options.Range(f.PortRange),
+		InstanceDir: f.InstanceDir, Ports: options.Range(f.PortRange), Volumes: f.Volumes,
 		MemoryBytes: int64(f.Memory), ImageCacheBytes: int64(f.ImageCache),
 	}
 	if f.Isolate != nil {

@@ -10,14 +10,13 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // manifestSet is a valid manifest file together with the local programs that it refers to.
 type manifestSet struct {
 	services []*manifestService
-	secrets  map[string]service.SecretValues
+	secrets  map[string]manifest.Secret
 }
 
 type manifestService struct {
@@ -29,6 +28,8 @@ type manifestService struct {
 	// Set by buildRequests.
 	base    *fairleadv1.Service // the last successful settings; nil for a new service
 	request *fairleadv1.DeployRequest
+	// revisionNames maps each name that a traffic target may use to the revision's preferred name.
+	revisionNames map[string]string
 }
 
 // loadManifests parses the file, prints its problems and hashes its programs, all without any API
@@ -111,6 +112,9 @@ func (set manifestSet) buildRequests(c *invocation, cl *client, force bool) erro
 			return fmt.Errorf("service %s: %w", s.Name, err)
 		}
 		s.base = cmp.Or(deployed.GetLastSuccessful(), deployed.GetService())
+		if err := s.loadRevisionNames(c, cl); err != nil {
+			return err
+		}
 		if s.base.GetClusterLocal() && !s.ClusterLocal {
 			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)
 		}

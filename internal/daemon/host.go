@@ -50,7 +50,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 		Identities: certs.RemoteIssuer(h.keys, cfg.Servers), ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: cfg.insecureRegistries}, CacheBytes: cfg.ImageCacheBytes},
 		UIDFirst: cfg.UIDs.First, UIDLast: cfg.UIDs.Last, MemoryBytes: cfg.MemoryBytes, InstanceDir: cfg.InstanceDir,
-		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last),
+		PortFirst: int(cfg.Ports.First), PortLast: int(cfg.Ports.Last), Volumes: cfg.Volumes,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))

@@ -279,8 +279,10 @@ type HostCapacity struct {
 	NoLimitsReason string `protobuf:"bytes,4,opt,name=no_limits_reason,json=noLimitsReason,proto3" json:"no_limits_reason,omitempty"`
 	// Set if runc is not installed.
 	NoContainerRuntime bool `protobuf:"varint,5,opt,name=no_container_runtime,json=noContainerRuntime,proto3" json:"no_container_runtime,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The names of the volumes that containers can mount.
+	Volumes       []string `protobuf:"bytes,6,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -346,6 +348,13 @@ func (x *HostCapacity) GetNoContainerRuntime() bool {
 		return x.NoContainerRuntime
 	}
 	return false
+}
+
+func (x *HostCapacity) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
 }
 
 // HostLeaving announces a graceful shutdown. The control plane replies with a ReleaseCommand when
@@ -2305,14 +2314,15 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\alibrary\x18\x06 \x01(\tR\alibrary\x12\x18\n" +
 	"\aleaving\x18\a \x01(\bR\aleaving\x125\n" +
 	"\bcapacity\x18\b \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x0e\n" +
-	"\x02ip\x18\t \x01(\tR\x02ip\"\xdf\x01\n" +
+	"\x02ip\x18\t \x01(\tR\x02ip\"\xf9\x01\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
 	"\x14unschedulable_reason\x18\x02 \x01(\tR\x13unschedulableReason\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x03R\vmemoryBytes\x12(\n" +
 	"\x10no_limits_reason\x18\x04 \x01(\tR\x0enoLimitsReason\x120\n" +
-	"\x14no_container_runtime\x18\x05 \x01(\bR\x12noContainerRuntime\"'\n" +
+	"\x14no_container_runtime\x18\x05 \x01(\bR\x12noContainerRuntime\x12\x18\n" +
+	"\avolumes\x18\x06 \x03(\tR\avolumes\"'\n" +
 	"\vHostLeaving\x12\x18\n" +
 	"\astopped\x18\x01 \x01(\bR\astopped\"\x8b\x01\n" +
 	"\n" +

@@ -29,6 +29,7 @@ type Secret struct {
 	// Oldest first.
 	Versions      []*SecretVersion `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"`
 	Users         []*SecretUser    `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	Namespace     string           `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -82,6 +83,13 @@ func (x *Secret) GetUsers() []*SecretUser {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *Secret) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type SecretVersion struct {
@@ -228,7 +236,9 @@ type SetSecretRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// All values of the new version, by key.
-	Values        map[string][]byte `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Values map[string][]byte `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If set, an existing secret must be in this namespace. The default for a new one is "default".
+	Namespace     string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -275,6 +285,13 @@ func (x *SetSecretRequest) GetValues() map[string][]byte {
 		return x.Values
 	}
 	return nil
+}
+
+func (x *SetSecretRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
 }
 
 type SetSecretResponse struct {
@@ -591,11 +608,12 @@ var File_fairlead_v1_secret_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_secret_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/secret.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x83\x01\n" +
+	"\x18fairlead/v1/secret.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
 	"\x06Secret\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x126\n" +
 	"\bversions\x18\x02 \x03(\v2\x1a.fairlead.v1.SecretVersionR\bversions\x12-\n" +
-	"\x05users\x18\x03 \x03(\v2\x17.fairlead.v1.SecretUserR\x05users\"\x97\x01\n" +
+	"\x05users\x18\x03 \x03(\v2\x17.fairlead.v1.SecretUserR\x05users\x12\x1c\n" +
+	"\tnamespace\x18\x04 \x01(\tR\tnamespace\"\x97\x01\n" +
 	"\rSecretVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x05R\aversion\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x129\n" +
@@ -608,10 +626,11 @@ const file_fairlead_v1_secret_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x05R\aversion\x12\x16\n" +
-	"\x06active\x18\x04 \x01(\bR\x06active\"\xa9\x01\n" +
+	"\x06active\x18\x04 \x01(\bR\x06active\"\xc7\x01\n" +
 	"\x10SetSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12F\n" +
-	"\x06values\x18\x02 \x03(\v2).fairlead.v1.SetSecretRequest.ValuesEntryB\x03\x80\x01\x01R\x06values\x1a9\n" +
+	"\x06values\x18\x02 \x03(\v2).fairlead.v1.SetSecretRequest.ValuesEntryB\x03\x80\x01\x01R\x06values\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x1a9\n" +
 	"\vValuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"^\n" +

@@ -309,6 +309,8 @@ type Container struct {
 	ReadOnlyRoot     bool                   `protobuf:"varint,7,opt,name=read_only_root,json=readOnlyRoot,proto3" json:"read_only_root,omitempty"`
 	RunAsNonRoot     bool                   `protobuf:"varint,8,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
 	DropCapabilities []string               `protobuf:"bytes,9,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
+	ReadOnlyDirs     []string               `protobuf:"bytes,10,rep,name=read_only_dirs,json=readOnlyDirs,proto3" json:"read_only_dirs,omitempty"` // Directories that hold only the secret files below them.
+	Volumes          []*VolumeMount         `protobuf:"bytes,11,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -406,6 +408,89 @@ func (x *Container) GetDropCapabilities() []string {
 	return nil
 }
 
+func (x *Container) GetReadOnlyDirs() []string {
+	if x != nil {
+		return x.ReadOnlyDirs
+	}
+	return nil
+}
+
+func (x *Container) GetVolumes() []*VolumeMount {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+// VolumeMount gives a container a directory that its host declares as a volume.
+type VolumeMount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                      // The absolute path in the container.
+	SubPath       string                 `protobuf:"bytes,3,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"` // A relative path in the volume, to mount instead of its root.
+	ReadOnly      bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeMount) Reset() {
+	*x = VolumeMount{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeMount) ProtoMessage() {}
+
+func (x *VolumeMount) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
+func (*VolumeMount) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VolumeMount) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
+}
+
+func (x *VolumeMount) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 // Resources limits each instance. Zero means no limit.
 type Resources struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
@@ -419,7 +504,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +516,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[3]
+	mi := &file_fairlead_v1_template_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +529,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Resources) GetMemoryBytes() int64 {
@@ -494,7 +579,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +591,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[4]
+	mi := &file_fairlead_v1_template_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +604,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Probe) GetType() string {
@@ -609,7 +694,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +706,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[5]
+	mi := &file_fairlead_v1_template_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +719,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SecretRef) GetName() string {
@@ -736,7 +821,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf5\x02\n" +
 	"\tContainer\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1f\n" +
@@ -748,7 +833,15 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"empty_dirs\x18\x06 \x03(\tR\temptyDirs\x12$\n" +
 	"\x0eread_only_root\x18\a \x01(\bR\freadOnlyRoot\x12%\n" +
 	"\x0frun_as_non_root\x18\b \x01(\bR\frunAsNonRoot\x12+\n" +
-	"\x11drop_capabilities\x18\t \x03(\tR\x10dropCapabilities\"\xa2\x01\n" +
+	"\x11drop_capabilities\x18\t \x03(\tR\x10dropCapabilities\x12$\n" +
+	"\x0eread_only_dirs\x18\n" +
+	" \x03(\tR\freadOnlyDirs\x122\n" +
+	"\avolumes\x18\v \x03(\v2\x18.fairlead.v1.VolumeMountR\avolumes\"m\n" +
+	"\vVolumeMount\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x19\n" +
+	"\bsub_path\x18\x03 \x01(\tR\asubPath\x12\x1b\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\xa2\x01\n" +
 	"\tResources\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +
@@ -791,44 +884,46 @@ func file_fairlead_v1_template_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_template_proto_rawDescData
 }
 
-var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_fairlead_v1_template_proto_goTypes = []any{
 	(*Template)(nil),            // 0: fairlead.v1.Template
 	(*RevisionMetadata)(nil),    // 1: fairlead.v1.RevisionMetadata
 	(*Container)(nil),           // 2: fairlead.v1.Container
-	(*Resources)(nil),           // 3: fairlead.v1.Resources
-	(*Probe)(nil),               // 4: fairlead.v1.Probe
-	(*SecretRef)(nil),           // 5: fairlead.v1.SecretRef
-	nil,                         // 6: fairlead.v1.Template.EnvEntry
-	nil,                         // 7: fairlead.v1.RevisionMetadata.LabelsEntry
-	nil,                         // 8: fairlead.v1.RevisionMetadata.AnnotationsEntry
-	nil,                         // 9: fairlead.v1.Probe.HeadersEntry
-	(*durationpb.Duration)(nil), // 10: google.protobuf.Duration
+	(*VolumeMount)(nil),         // 3: fairlead.v1.VolumeMount
+	(*Resources)(nil),           // 4: fairlead.v1.Resources
+	(*Probe)(nil),               // 5: fairlead.v1.Probe
+	(*SecretRef)(nil),           // 6: fairlead.v1.SecretRef
+	nil,                         // 7: fairlead.v1.Template.EnvEntry
+	nil,                         // 8: fairlead.v1.RevisionMetadata.LabelsEntry
+	nil,                         // 9: fairlead.v1.RevisionMetadata.AnnotationsEntry
+	nil,                         // 10: fairlead.v1.Probe.HeadersEntry
+	(*durationpb.Duration)(nil), // 11: google.protobuf.Duration
 }
 var file_fairlead_v1_template_proto_depIdxs = []int32{
-	6,  // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	10, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	10, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	10, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	10, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
+	7,  // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
+	11, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
+	11, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
+	11, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
+	11, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
 	1,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
 	2,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
-	3,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
-	4,  // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
-	4,  // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
-	4,  // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
-	5,  // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
-	7,  // 12: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
-	8,  // 13: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
-	9,  // 14: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
-	10, // 15: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	10, // 16: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
-	10, // 17: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	4,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
+	5,  // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
+	5,  // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
+	5,  // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
+	6,  // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
+	8,  // 12: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
+	9,  // 13: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
+	3,  // 14: fairlead.v1.Container.volumes:type_name -> fairlead.v1.VolumeMount
+	10, // 15: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
+	11, // 16: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	11, // 17: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
+	11, // 18: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_template_proto_init() }
@@ -842,7 +937,7 @@ func file_fairlead_v1_template_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_template_proto_rawDesc), len(file_fairlead_v1_template_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

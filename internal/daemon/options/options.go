@@ -66,6 +66,8 @@ type Instances struct {
 	Ports           Range  // zero selects the default
 	MemoryBytes     int64  // the total that instances may reserve; zero means all of the machine's memory
 	ImageCacheBytes int64  // disk space for container images; zero means 10 GiB
+	// Volumes holds the directories that containers can mount, by volume name.
+	Volumes map[string]string
 }
 
 // Range is an inclusive range of IDs or ports.

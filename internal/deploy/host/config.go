@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
@@ -36,6 +37,8 @@ type Config struct {
 	UIDFirst, UIDLast uint32
 	// MemoryBytes is the memory that instances may reserve in total. The default is all of the machine's.
 	MemoryBytes int64
+	// Volumes holds the existing directories that containers can mount, by volume name.
+	Volumes map[string]string
 
 	// Control lists control-plane addresses, tried in order. If empty, the host only runs its stored
 	// assignments.
@@ -116,6 +119,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.InstanceDir, err = filepath.Abs(cmp.Or(c.InstanceDir, "/var/lib/fairlead-instances")); err != nil {
 		return c, fmt.Errorf("cannot create host %q: %w", c.Name, err)
+	}
+	if c.Volumes, err = container.ResolveVolumes(c.Volumes, c.Dir, c.InstanceDir); err != nil {
+		return c, err
 	}
 	c.Zone = cmp.Or(c.Zone, "default")
 	c.Advertise = cmp.Or(c.Advertise, netip.MustParseAddr("127.0.0.1"))

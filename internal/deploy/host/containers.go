@@ -23,7 +23,7 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 			return digestsOf(templates)
 		},
 	})
-	d := &container.Driver{Images: images, IDs: ids, PullSecret: h.control.pullCredentials}
+	d := &container.Driver{Images: images, IDs: ids, PullSecret: h.control.pullCredentials, Volumes: h.cfg.Volumes}
 	if h.cfg.Metrics == nil {
 		return d, nil
 	}

@@ -3,6 +3,8 @@ package host
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
@@ -23,12 +25,14 @@ type sandbox struct {
 	noLimitsReason string
 	memoryBytes    int64
 	runsContainers bool
+	volumes        []string
 	oomKills       prometheus.Counter
 }
 
 func newSandbox(cfg Config, usersDir string) *sandbox {
 	s := &sandbox{
 		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
+		volumes:        slices.Sorted(maps.Keys(cfg.Volumes)),
 		runsContainers: container.CheckRuntime() == nil,
 		oomKills: prometheus.NewCounter(prometheus.CounterOpts{
 			Name:        "fairlead_host_oom_kills_total",
@@ -59,6 +63,7 @@ func physicalMemory() int64 {
 // describe adds the properties of the host that placement considers to c, and returns c.
 func (s *sandbox) describe(c *pb.HostCapacity) *pb.HostCapacity {
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = s.memoryBytes, s.noLimitsReason, !s.runsContainers
+	c.Volumes = s.volumes
 	return c
 }
 

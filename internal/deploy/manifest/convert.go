@@ -70,6 +70,12 @@ func convert(r *report, doc serviceDocument) Service {
 	return s
 }
 
+// checkPart validates some of a template's settings alone, so that an error can name their field.
+func (c converter) checkPart(path string, part service.Template) {
+	part.Container.Image = "image"
+	c.check(path, part.Validate())
+}
+
 func (c converter) isKnative() bool { return c.doc.APIVersion != nativeAPIVersion }
 
 func (c converter) program() {
@@ -138,6 +144,7 @@ func (c converter) port() {
 		number = knativePort
 	}
 	c.t.Container.Port = number
+	c.checkPart(containerPath+".ports", service.Template{Container: service.Container{Port: number}})
 }
 
 func (c converter) limits() {
@@ -151,8 +158,9 @@ func (c converter) limits() {
 		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, ParseMemory),
 		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
 		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
-		MaxProcesses:       int64(c.doc.Fairlead.MaxProcesses),
 	}
+	c.checkPart(containerPath+".resources", service.Template{Resources: c.t.Resources})
+	c.t.Resources.MaxProcesses = int64(c.doc.Fairlead.MaxProcesses)
 	c.t.GracePeriod = c.pod.GracePeriod.duration()
 	c.t.RequestTimeout = cmp.Or(c.pod.ResponseStartTimeout, c.pod.Timeout).duration()
 	if c.isKnative() {
@@ -170,6 +178,9 @@ func (c converter) probes() {
 		Startup:   c.probe(containerPath+".startupProbe", c.container.StartupProbe),
 		Readiness: c.probe(containerPath+".readinessProbe", c.container.ReadinessProbe),
 		Liveness:  c.probe(containerPath+".livenessProbe", c.container.LivenessProbe),
+	}
+	if !c.failed() {
+		c.checkPart(containerPath, service.Template{Probes: c.t.Probes})
 	}
 }
 
@@ -253,9 +264,14 @@ func (c converter) security() {
 	}
 	c.t.Container.RunAsNonRoot = *cmp.Or(own.RunAsNonRoot, pod.RunAsNonRoot, new(false))
 	c.t.Container.ReadOnlyRoot, c.t.Container.DropCapabilities = own.ReadOnlyRoot, own.Capabilities.Drop
+	c.checkPart(path+".capabilities.drop",
+		service.Template{Container: service.Container{DropCapabilities: own.Capabilities.Drop}})
 }
 
 func (c converter) traffic() {
+	if len(c.doc.Spec.Traffic) == 0 && c.isKnative() {
+		c.out.Traffic = []service.Target{{Percent: 100}}
+	}
 	for i, in := range c.doc.Spec.Traffic {
 		if in.LatestRevision != nil {
 			c.exactlyOne(elementPath("spec.traffic", i), "latestRevision: true and revisionName",

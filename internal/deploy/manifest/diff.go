@@ -89,7 +89,7 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
-	return slices.Concat(programFields(t), secretFields(t.Secrets), [][2]string{
+	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
 		{"instances", fmt.Sprint(s.GetInstances())},
 		{"host names", strings.Join(s.GetHostNames(), " ")},
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
@@ -126,6 +126,7 @@ func programFields(t service.Template) [][2]string {
 		{"port", textIfSet(c.Port)},
 		{"directory", t.Dir},
 		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
+		{"read-only dirs", service.ShellQuote(c.ReadOnlyDirs)},
 		{"user", t.User},
 		{"non-root", textIfSet(c.RunAsNonRoot)},
 		{"read-only root", textIfSet(c.ReadOnlyRoot)},
@@ -147,6 +148,13 @@ func secretFields(refs []service.SecretRef) [][2]string {
 		byTarget[target] = strings.TrimPrefix(byTarget[target]+", "+text, ", ")
 	}
 	return mapFields("secret", byTarget)
+}
+
+func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
+	for _, v := range volumes {
+		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
+	}
+	return fields
 }
 
 func mapFields(kind string, m map[string]string) (fields [][2]string) {

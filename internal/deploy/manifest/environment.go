@@ -2,8 +2,6 @@ package manifest
 
 import (
 	"cmp"
-	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -92,7 +90,7 @@ func (c converter) fieldValue(at, field string) string {
 	metadata := c.doc.Spec.Template.Metadata
 	switch name, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['"); name {
 	case "metadata.namespace":
-		return cmp.Or(c.doc.Metadata.Namespace, defaultNamespace)
+		return cmp.Or(c.doc.Metadata.Namespace, service.DefaultNamespace)
 	case "metadata.name":
 		c.add(Differs, at, "every instance gets the name of the service; $FAIRLEAD_INSTANCE is unique")
 		return c.out.Name
@@ -130,66 +128,7 @@ func (c converter) addSecretRef(at string, isConfigMap bool, ref service.SecretR
 	c.check(at, service.CheckSecretName(ref.Name))
 	if isConfigMap {
 		ref.Name = configMapPrefix + ref.Name
-		c.add(Differs, at, "the ConfigMap is read from the secret %s, which applying the ConfigMap creates", ref.Name)
+		c.configMapUses = append(c.configMapUses, configMapUse{at, ref.Name})
 	}
 	c.t.Secrets = append(c.t.Secrets, ref)
-}
-
-func (c converter) volumes() {
-	byName := map[string]volume{}
-	for i, v := range c.pod.Volumes {
-		at := elementPath(podPath+".volumes", i)
-		if _, duplicate := byName[v.Name]; duplicate {
-			c.add(Invalid, at, "duplicate volume %s", v.Name)
-		}
-		byName[v.Name] = v
-		hasFiles := v.Secret != nil || v.ConfigMap != nil // otherwise it defaults to emptyDir
-		c.exactlyOne(at, "secret, configMap and emptyDir", v.Secret != nil, v.ConfigMap != nil, v.EmptyDir != nil || !hasFiles)
-		if !slices.ContainsFunc(c.container.VolumeMounts, func(m volumeMount) bool { return m.Name == v.Name }) {
-			c.add(NoEffect, at, "has no effect, because it is not mounted")
-		}
-	}
-	mounted := map[[2]string]bool{} // by volume and subPath
-	for i, m := range c.container.VolumeMounts {
-		at, dir := elementPath(containerPath+".volumeMounts", i), [2]string{m.Name, m.SubPath}
-		switch v, ok := byName[m.Name]; {
-		case !ok:
-			c.add(Invalid, at+".name", "there is no volume %q", m.Name)
-		case v.Secret != nil:
-			c.mountFiles(at, m, *v.Secret, false)
-		case v.ConfigMap != nil:
-			c.mountFiles(at, m, secretVolume(*v.ConfigMap), true)
-		case m.ReadOnly || mounted[dir] || !c.t.IsContainer():
-			c.add(Unsupported, at, "an emptyDir volume needs an image, and must be mounted once and writable")
-		default:
-			mounted[dir] = true
-			c.t.Container.EmptyDirs = append(c.t.Container.EmptyDirs, m.MountPath)
-		}
-	}
-}
-
-func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {
-	mount := func(key, target string, allKeys bool) {
-		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
-		ref.Path, ref.AllKeys = target, allKeys
-		c.addSecretRef(at, isConfigMap, ref)
-	}
-	selected := slices.IndexFunc(v.Items, func(item volumeItem) bool { return item.Path == m.SubPath })
-	switch {
-	case m.MountPath == "":
-		c.add(Invalid, at+".mountPath", "is required")
-	case len(v.Items) == 0:
-		mount(m.SubPath, m.MountPath, m.SubPath == "")
-	case m.SubPath == "":
-		for _, item := range v.Items {
-			if !filepath.IsLocal(item.Path) {
-				c.add(Invalid, at, "item path %q is outside volume %s", item.Path, m.Name)
-			}
-			mount(item.Key, path.Join(m.MountPath, item.Path), false)
-		}
-	case selected >= 0:
-		mount(v.Items[selected].Key, m.MountPath, false)
-	default:
-		c.add(Invalid, at+".subPath", "volume %s has no item with this path", m.Name)
-	}
 }

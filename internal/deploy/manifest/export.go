@@ -77,7 +77,14 @@ func exportRevision(t service.Template) revisionSpec {
 		pod.addSecret(ref)
 	}
 	for _, dir := range t.Container.EmptyDirs {
-		pod.mount(volume{EmptyDir: &emptyDir{}}, dir, "")
+		pod.mount(volume{EmptyDir: &emptyDir{}}, volumeMount{MountPath: dir})
+	}
+	for _, dir := range t.Container.ReadOnlyDirs {
+		pod.mount(volume{EmptyDir: &emptyDir{}}, volumeMount{MountPath: dir, ReadOnly: true})
+	}
+	for _, v := range t.Container.Volumes {
+		pod.mount(volume{Claim: &claimVolume{Name: v.Name}},
+			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
 	return pod
 }
@@ -119,10 +126,10 @@ func (pod *revisionSpec) addSecret(ref service.SecretRef) {
 	files := volumeFiles{Version: key.Version, Optional: ref.Optional}
 	switch c := &pod.Containers[0]; {
 	case ref.Path != "" && ref.AllKeys:
-		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, ref.Path, "")
+		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path})
 	case ref.Path != "":
 		files.Items = []volumeItem{{Key: ref.Key, Path: "file"}}
-		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, ref.Path, "file")
+		pod.mount(volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path, SubPath: "file"})
 	case ref.AllKeys:
 		c.EnvFrom = append(c.EnvFrom, envSource{Prefix: ref.Env, Secret: &allKeysRef{ref.Name, ref.Version, ref.Optional}})
 	default:
@@ -130,11 +137,12 @@ func (pod *revisionSpec) addSecret(ref service.SecretRef) {
 	}
 }
 
-func (pod *revisionSpec) mount(v volume, path, subPath string) {
+func (pod *revisionSpec) mount(v volume, m volumeMount) {
 	v.Name = fmt.Sprintf("volume-%d", len(pod.Volumes)+1)
+	m.Name = v.Name
 	pod.Volumes = append(pod.Volumes, v)
 	c := &pod.Containers[0]
-	c.VolumeMounts = append(c.VolumeMounts, volumeMount{Name: v.Name, MountPath: path, SubPath: subPath})
+	c.VolumeMounts = append(c.VolumeMounts, m)
 }
 
 func exportProbe(p fleet.Probe) *probe {

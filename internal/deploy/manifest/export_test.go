@@ -62,6 +62,8 @@ func drawTemplate(t *rapid.T) service.Template {
 			Image: "web:1", Digest: testDigest, PullSecret: oneOf(t, "", "login"), Args: []string{drawText(t)},
 			Port: oneOf(t, 0, 80), EmptyDirs: []string{"/b", "/a"}, ReadOnlyRoot: flag(), RunAsNonRoot: flag(),
 			DropCapabilities: oneOf(t, nil, []string{"ALL"}),
+			ReadOnlyDirs:     []string{"/keys"},
+			Volumes:          []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}},
 		}})
 	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
 		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "min-scale": "7"},

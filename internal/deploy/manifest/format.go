@@ -7,7 +7,7 @@ import (
 
 // The types in this file define the manifest format. The decoder, the encoder and the JSON Schema
 // all derive from them. The tag "yaml" names a field, "doc" describes it, "enum" lists its allowed
-// values, and "required" makes it mandatory.
+// values, "required" makes it mandatory, and "single" limits a list to one element in the schema.
 
 // foreignFields lists, separated by spaces, the Kubernetes fields that a type does not implement.
 type foreignFields struct {
@@ -45,7 +45,7 @@ func (objectMeta) foreign() foreignFields {
 
 type serviceSpec struct {
 	Template revisionTemplate `yaml:"template" required:"true" doc:"Changing the template creates a revision."`
-	Traffic  []trafficTarget  `yaml:"traffic" doc:"The whole traffic split. If omitted, the current one is kept."`
+	Traffic  []trafficTarget  `yaml:"traffic" doc:"The whole traffic split. If omitted, fairlead.dev/v1 keeps the current one, and Knative's apiVersion selects the latest revision."`
 }
 
 func (serviceSpec) foreign() foreignFields {
@@ -73,7 +73,7 @@ type revisionSpec struct {
 	Timeout              seconds      `yaml:"timeoutSeconds" doc:"Time to the first byte of a response, including queueing."`
 	ResponseStartTimeout seconds      `yaml:"responseStartTimeoutSeconds" doc:"Overrides timeoutSeconds."`
 	GracePeriod          seconds      `yaml:"terminationGracePeriodSeconds" doc:"Time from SIGTERM to SIGKILL. Default: 10."`
-	Containers           []container  `yaml:"containers" required:"true" doc:"Exactly one."`
+	Containers           []container  `yaml:"containers" required:"true" single:"true" doc:"Exactly one."`
 	Volumes              []volume     `yaml:"volumes"`
 	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext      podSecurity  `yaml:"securityContext"`
@@ -100,7 +100,7 @@ type container struct {
 	Command         []string          `yaml:"command" doc:"Without an image or a source, a program with a slash is a local file to upload."`
 	Args            []string          `yaml:"args"`
 	WorkingDir      string            `yaml:"workingDir"`
-	Ports           []port            `yaml:"ports" doc:"At most one."`
+	Ports           []port            `yaml:"ports" single:"true" doc:"At most one."`
 	Env             []envVar          `yaml:"env"`
 	EnvFrom         []envSource       `yaml:"envFrom"`
 	VolumeMounts    []volumeMount     `yaml:"volumeMounts"`
@@ -172,7 +172,7 @@ type allKeysRef struct {
 type volumeMount struct {
 	Name      string `yaml:"name" required:"true"`
 	MountPath string `yaml:"mountPath" required:"true"`
-	SubPath   string `yaml:"subPath" doc:"Mounts one file of the volume at mountPath."`
+	SubPath   string `yaml:"subPath" doc:"Mounts one file or directory of the volume at mountPath."`
 	ReadOnly  bool   `yaml:"readOnly"`
 }
 
@@ -185,10 +185,39 @@ type volume struct {
 	Secret    *secretVolume    `yaml:"secret"`
 	ConfigMap *configMapVolume `yaml:"configMap" doc:"Reads the secret configmap.NAME."`
 	EmptyDir  *emptyDir        `yaml:"emptyDir"`
+	CSI       *csiVolume       `yaml:"csi" doc:"Mounts the host volume that is named after the bucket."`
+	NFS       *nfsVolume       `yaml:"nfs" doc:"Mounts the host volume SERVER:PATH."`
+	Claim     *claimVolume     `yaml:"persistentVolumeClaim" doc:"Mounts the host volume that is named after the claim."`
 }
 
 func (volume) foreign() foreignFields {
-	return foreignFields{unsupported: "csi downwardAPI ephemeral hostPath image nfs persistentVolumeClaim projected"}
+	return foreignFields{unsupported: "downwardAPI ephemeral hostPath image projected"}
+}
+
+type csiVolume struct {
+	Driver   string `yaml:"driver" required:"true" enum:"gcsfuse.run.googleapis.com gcsfuse.csi.storage.gke.io"`
+	ReadOnly bool   `yaml:"readOnly"`
+	Bucket   bucket `yaml:"volumeAttributes" required:"true"`
+}
+
+func (csiVolume) foreign() foreignFields {
+	return foreignFields{ignored: "fsType nodePublishSecretRef"}
+}
+
+type bucket struct {
+	Name         string `yaml:"bucketName" required:"true"`
+	MountOptions string `yaml:"mountOptions" doc:"Only only-dir and ro have an effect."`
+}
+
+type nfsVolume struct {
+	Server   string `yaml:"server" required:"true"`
+	Path     string `yaml:"path" required:"true"`
+	ReadOnly bool   `yaml:"readOnly"`
+}
+
+type claimVolume struct {
+	Name     string `yaml:"claimName" required:"true"`
+	ReadOnly bool   `yaml:"readOnly"`
 }
 
 type secretVolume struct {

@@ -22,20 +22,31 @@ import (
 type File struct {
 	Services []Service
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
-	Secrets map[string]service.SecretValues
+	Secrets map[string]Secret
+}
+
+// Secret is a Secret or ConfigMap object.
+type Secret struct {
+	Namespace string // never empty
+	Values    service.SecretValues
 }
 
 // Parse parses and validates a stream of YAML or JSON documents. It returns their problems in order
 // of appearance. If any is an error, the File is nil.
 func Parse(text []byte) (*File, []Problem) {
-	f := &File{Secrets: map[string]service.SecretValues{}}
+	f := &File{Secrets: map[string]Secret{}}
 	documents, err := splitDocuments(text)
 	if err != nil {
 		return nil, []Problem{{Reason: Invalid, Message: describeSyntaxError(err, text)}}
 	}
-	var r report
+	var reports []*report
 	for _, n := range documents {
-		r.problems = append(r.problems, f.addDocument(n)...)
+		reports = append(reports, f.addDocument(n)...)
+	}
+	var r report
+	for _, document := range reports {
+		f.checkConfigMaps(document)
+		r.problems = append(r.problems, document.problems...)
 	}
 	if len(f.Services)+len(f.Secrets) == 0 && !r.failed() {
 		r.add(Invalid, "", "the input contains no services or secrets")
@@ -83,7 +94,8 @@ const skippedKinds = "Namespace ServiceAccount Role RoleBinding ClusterRole Clus
 	"HorizontalPodAutoscaler PodDisruptionBudget PodMonitor ServiceMonitor ImageStream " +
 	"Broker Trigger Channel InMemoryChannel Subscription ApiServerSource KafkaSource PingSource"
 
-func (f *File) addDocument(n *yaml.Node) []Problem {
+// addDocument returns a report for the document, and for each of its items if it is a list.
+func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	r := &report{lines: map[string]int{"": n.Line}}
 	var header struct {
 		APIVersion string      `yaml:"apiVersion"`
@@ -96,7 +108,7 @@ func (f *File) addDocument(n *yaml.Node) []Problem {
 		r.add(Invalid, "", "a manifest must be a mapping with the fields apiVersion and kind")
 	case kind == "List" || kind == "ServiceList":
 		for _, item := range header.Items {
-			r.problems = append(r.problems, f.addDocument(&item)...)
+			reports = append(reports, f.addDocument(&item)...)
 		}
 	case kind == "Service" && !core:
 		f.addService(r, n)
@@ -104,13 +116,25 @@ func (f *File) addDocument(n *yaml.Node) []Problem {
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
 		r.add(NoEffect, "kind", "%s has no equivalent, and is skipped", kind)
-	case kind == "DomainMapping":
-		r.add(Unsupported, "kind", "DomainMapping is not supported; list the domain in the service's fairlead.hostNames")
+	case hasWord("Service DomainMapping ClusterDomainClaim Certificate ManagedCertificate", kind):
+		r.add(NoEffect, "kind", "%s %s is skipped: services are reached through gateways; "+
+			"to add a domain, list it in fairlead.hostNames", header.APIVersion, kind)
+	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
+		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
 		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Secret or a ConfigMap",
 			header.APIVersion, kind, nativeAPIVersion)
 	}
-	return r.problems
+	return append(reports, r)
+}
+
+// checkConfigMaps warns about the ConfigMaps that a document uses and the file lacks.
+func (f *File) checkConfigMaps(r *report) {
+	for _, use := range slices.Compact(r.configMapUses) {
+		if _, ok := f.Secrets[use.secret]; !ok {
+			r.add(Differs, use.path, "the ConfigMap is read from the secret %s, which applying the ConfigMap creates", use.secret)
+		}
+	}
 }
 
 func (f *File) addService(r *report, n *yaml.Node) {
@@ -152,11 +176,8 @@ func (f *File) addSecret(r *report, n *yaml.Node, isConfigMap bool) {
 	if isConfigMap {
 		name = configMapPrefix + name
 	}
-	if f.Secrets[name] != nil {
+	if _, duplicate := f.Secrets[name]; duplicate {
 		r.add(Invalid, "metadata.name", "duplicate secret %s; names must be unique across namespaces", name)
 	}
-	if cmp.Or(doc.Metadata.Namespace, defaultNamespace) != defaultNamespace {
-		r.add(NoEffect, "metadata.namespace", "has no effect: all namespaces share the secret %s", name)
-	}
-	f.Secrets[name] = values
+	f.Secrets[name] = Secret{cmp.Or(doc.Metadata.Namespace, service.DefaultNamespace), values}
 }

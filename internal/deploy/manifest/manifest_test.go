@@ -29,6 +29,14 @@ func annotated(entry string) string {
 	return replace("name: web", "name: web, annotations: {"+entry+"}")
 }
 
+func mounting(volume, options string) string {
+	return replace("web}]", "web, volumeMounts: [{name: v, mountPath: /v, "+options+"}]}], volumes: [{name: v, "+volume+"}]")
+}
+
+func bucketWith(options string) string {
+	return "csi: {driver: gcsfuse.run.googleapis.com, volumeAttributes: {bucketName: b, mountOptions: '" + options + "'}}"
+}
+
 func readFile(t testing.TB, name string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(name)
@@ -60,6 +68,7 @@ func TestParse_CloudRunService(t *testing.T) {
 			Container: service.Container{
 				Image: "registry.example.com/shop:7", Args: []string{"serve"}, Port: 8080, PullSecret: "registry",
 				EmptyDirs: []string{"/cache"}, ReadOnlyRoot: true, RunAsNonRoot: true, DropCapabilities: []string{"ALL"},
+				ReadOnlyDirs: []string{"/keys"},
 			},
 			Env: map[string]string{"app.project": "123456", "URL": "123456:8080/$(PORT)/$(OTHER)"},
 			Secrets: []service.SecretRef{
@@ -103,7 +112,11 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{minimal + "fairlead: {drain: 30}", Invalid, "drain"},
 		{minimal + "fairlead: {source: .}", Invalid, ""},
 		{"{apiVersion: v1, kind: Secret, metadata: {name: s}, data: {k: '!'}}", Invalid, "data[k]"},
-		{replace("serving.knative.dev/", ""), Unsupported, "kind"},
+		{replace("serving.knative.dev/", ""), Invalid, ""},
+		{minimal + "---\n{apiVersion: v1, kind: Service}", NoEffect, "kind"},
+		{minimal + "---\n{apiVersion: v1, kind: PersistentVolumeClaim}", NoEffect, "kind"},
+		{minimal + "---\n{apiVersion: serving.knative.dev/v1beta1, kind: DomainMapping}", NoEffect, "kind"},
+		{replace("image: web", "image: us-docker.pkg.dev/p/web"), Unauthenticated, "metadata"},
 		{replace("/v1", "/v2"), Unsupported, "apiVersion"},
 		{replace("name: web", ""), Invalid, "metadata.name"},
 		{replace("{image: web}", ""), Invalid, "containers"},
@@ -116,7 +129,16 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{inPod("initContainers: [{image: a}]"), Unsupported, "initContainers"},
 		{inPod("runtimeClassName: gvisor"), Unsupported, "runtimeClassName"},
 		{inPod("hostUsers: false"), Unsupported, "hostUsers"},
-		{inPod("volumes: [{name: a, nfs: {server: b}}]"), Unsupported, "nfs"},
+		{inPod("volumes: [{name: a, hostPath: {path: /b}}]"), Unsupported, "hostPath"},
+		{mounting("csi: {driver: other}", ""), Unsupported, "driver"},
+		{mounting(bucketWith("only-dir=../a"), ""), Invalid, "volumeMounts[0]"},
+		{mounting(bucketWith("only_dir=a"), ""), Unsupported, "volumeMounts[0]"},
+		{mounting(bucketWith("only-dir=a"), "subPath: b"), Unsupported, "subPath"},
+		{mounting(bucketWith(""), "subPath: /etc"), Invalid, "volumeMounts[0]"},
+		{mounting(bucketWith(""), ""), NeedsVolume, "volumeMounts[0]"},
+		{mounting("configMap: {name: c}", ""), Differs, "volumeMounts[0]"},
+		{inContainer("resources: {limits: {memory: 512m}}"), Invalid, "resources"},
+		{inContainer("securityContext: {capabilities: {drop: [CHWON]}}"), Invalid, "drop"},
 		{inPod("containerConcurrency: 0"), Differs, "containerConcurrency"},
 		{inContainer("readynessProbe: {}"), UnknownField, "readynessProbe"},
 		{inContainer("ports: [{}, {}]"), Unsupported, "ports[1]"},
@@ -136,6 +158,16 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{annotated("run.googleapis.com/iap-enabled: true"), Unsupported, "enabled]"},
 		{annotated("run.googleapis.com/invoker-iam-disabled: false"), Unsupported, "disabled]"},
 		{annotated("haproxy.router.openshift.io/ip_whitelist: 10.0.0.1"), Unsupported, "whitelist]"},
+		{annotated("fairlead.dev/visibility: cluster-local"), Unsupported, "]"},
+		{annotated("networking.kserve.io/visibility: cluster-local"), Unsupported, "]"},
+		{annotated("run.google.com/ingress: internal"), Unsupported, "]"},
+		{annotated("konghq.com/plugins: key-auth"), Unsupported, "]"},
+		{annotated("security.opendatahub.io/enable-auth: true"), Unsupported, "]"},
+		{annotated("contour.networking.knative.dev/extension-service: a"), Unsupported, "]"},
+		{annotated("fairlead.dev/instances: 2"), UnknownField, "]"},
+		{annotated("example.com/public: false"), NotEnforced, "]"},
+		{annotated("example.com/mode: oauth2"), NotEnforced, "]"},
+		{annotated("visibility: team"), NotEnforced, "]"},
 		{annotated("run.googleapis.com/novelty: x"), NoEffect, "novelty]"},
 	} {
 		f, problems := Parse([]byte(c.text))
@@ -164,6 +196,33 @@ func TestParse_RestrictionsApplyWhereverTheyAppear(t *testing.T) {
 	}
 }
 
+func TestParse_HasNoNeedlessWarnings(t *testing.T) {
+	for _, text := range []string{
+		annotated("app: auth-service, example.com/author: ann"),
+		replace("image: web", "image: gcr.io/knative-samples/helloworld-go"),
+		mounting("emptyDir: {}", "readOnly: true"),
+		mounting("configMap: {name: c}", "") + "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {a: b}}",
+	} {
+		if _, problems := Parse([]byte(text)); len(problems) > 0 {
+			t.Errorf("problems = %v in:\n%s", problems, text)
+		}
+	}
+}
+
+func TestParse_HostVolumes(t *testing.T) {
+	for _, c := range []struct{ volume, options, want string }{
+		{bucketWith("implicit-dirs, only-dir=/a/b/,ro"), "", "b, path a/b, read-only"},
+		{"nfs: {server: nas, path: /export/, readOnly: true}", "", "nas:/export, read-only"},
+		{"persistentVolumeClaim: {claimName: data}", "subPath: a", "data, path a"},
+		{"persistentVolumeClaim: {claimName: data}", "readOnly: true", "data, read-only"},
+	} {
+		got := mustParse(t, mounting(c.volume, c.options)).Services[0].template.Container.Volumes
+		if len(got) != 1 || got[0].Source() != c.want || got[0].Path != "/v" {
+			t.Errorf("%s: volumes = %v, want %s", c.volume, got, c.want)
+		}
+	}
+}
+
 func TestParse_SeveralObjects(t *testing.T) {
 	text := "# first\n---\n" + minimal + `--- # second
 apiVersion: v1
@@ -174,7 +233,10 @@ items:
 ---
 `
 	f := mustParse(t, strings.ReplaceAll(text, "\n", "\r\n"))
-	want := map[string]service.SecretValues{"db": {"a": []byte("x")}, "configmap.db": {"a": []byte("eA==")}}
+	want := map[string]Secret{
+		"db":           {"default", service.SecretValues{"a": []byte("x")}},
+		"configmap.db": {"default", service.SecretValues{"a": []byte("eA==")}},
+	}
 	if d := cmp.Diff(want, f.Secrets); d != "" || len(f.Services) != 1 {
 		t.Errorf("%d services; secrets differ: %s", len(f.Services), d)
 	}

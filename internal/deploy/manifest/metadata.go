@@ -75,12 +75,8 @@ const noAuthentication = "gateways do not authenticate clients"
 var (
 	punctuation    = strings.NewReplacer("-", "", "_", "", ".", "")
 	googleRegistry = regexp.MustCompile(`(gcr\.io|pkg\.dev)/`)
+	projectNumber  = regexp.MustCompile(`^[0-9]{6,}$`)
 	platformKey    = regexp.MustCompile(`(^|\.)(knative\.dev|run\.googleapis\.com)/`)
-	// restrictiveKey matches the keys without a rule that appear to restrict access.
-	restrictiveKey = regexp.MustCompile(`(?i)(knative\.dev|run\.googleapis\.com)/.*` +
-		`(visib|ingress|internal|private|cluster-?local|auth|iam|iap|invoker|encrypt)` +
-		`|(ingress\.kubernetes|router\.openshift)\.io/(auth-|.*(white|allow|deny)list)` +
-		`|\.security\.(alpha|beta)\.kubernetes\.io/`)
 )
 
 // findRule returns the rule for key, or else the known key that it resembles, if any. Knative
@@ -99,10 +95,10 @@ func findRule(key string) (rule keyRule, similar string) {
 	return nil, closest(key, known)
 }
 
-// IsSetting reports whether a manifest would interpret a label with this key, and not just store it.
-func IsSetting(key string) bool {
+// IsSetting reports whether a manifest would interpret a label or refuse it, and not just store it.
+func IsSetting(key, value string) bool {
 	rule, similar := findRule(key)
-	return rule != nil || similar != "" || restrictiveKey.MatchString(key)
+	return rule != nil || similar != "" || isReserved(key) || isRestriction(key, value)
 }
 
 func (c converter) metadata() {
@@ -130,7 +126,9 @@ func (c converter) isCloudRun() bool {
 			return c.isKnative()
 		}
 	}
-	return c.isKnative() && googleRegistry.MatchString(c.container.Image) && c.lines[podPath+".serviceAccountName"] != 0
+	image := c.container.Image
+	onGoogle := googleRegistry.MatchString(image) && !strings.HasPrefix(image, "gcr.io/knative-")
+	return c.isKnative() && (onGoogle || projectNumber.MatchString(c.doc.Metadata.Namespace))
 }
 
 func (c converter) labelsAndAnnotations(at string, m objectMeta) (labels, annotations map[string]string) {
@@ -152,9 +150,13 @@ func (c converter) applyKeys(parent string, in map[string]string) map[string]str
 			}
 		case similar != "":
 			c.add(UnknownField, at, "unknown key; did you mean %s?", similar)
-		case restrictiveKey.MatchString(key) || in[key] == clusterLocal && platformKey.MatchString(key):
+		case isRestriction(key, in[key]):
 			c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
 				"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
+		case isReserved(key):
+			c.add(UnknownField, at, "unknown key; Fairlead's own settings are fields under fairlead")
+		case mayBeRestriction(key, in[key]):
+			c.add(NotEnforced, at, "is only stored: if it is meant to restrict access, that is not enforced")
 		case platformKey.MatchString(key):
 			c.add(NoEffect, at, "is not a known setting, and has no effect")
 		case hasWord("sidecar.istio.io/inject linkerd.io/inject dapr.io/enabled", key) && hasWord("true enabled", in[key]):

@@ -23,6 +23,8 @@ const (
 const (
 	NoEffect        Reason = "NoEffect"
 	Differs         Reason = "Differs"         // the field takes effect, but not quite as on its own platform
+	NeedsVolume     Reason = "NeedsVolume"     // a host must provide the storage
+	NotEnforced     Reason = "NotEnforced"     // a label or annotation may be meant to restrict access
 	Unauthenticated Reason = "Unauthenticated" // Cloud Run may have required credentials
 )
 
@@ -55,7 +57,12 @@ func (p Problem) Describe(file string) string {
 type report struct {
 	lines    map[string]int // by path, for every field that the document sets
 	problems []Problem
+	// configMapUses are checked once the whole file has been read.
+	configMapUses []configMapUse
 }
+
+// configMapUse is a field that refers to the ConfigMap that is stored as secret.
+type configMapUse struct{ path, secret string }
 
 // add records a problem at the line of path, or of its closest ancestor if the field is absent.
 func (r *report) add(reason Reason, path, format string, args ...any) {

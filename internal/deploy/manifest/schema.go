@@ -62,7 +62,13 @@ func objectSchema(t reflect.Type, definitions schema) schema {
 		if f.Tag.Get("enum") != "" {
 			s["enum"] = enumValues(f)
 		}
+		if f.Tag.Get("single") != "" {
+			s["maxItems"] = 1
+		}
 		if f.Tag.Get("required") != "" {
+			if f.Type.Kind() == reflect.Slice {
+				s["minItems"] = 1
+			}
 			required, s["not"] = append(required, name), schema{"type": "null"}
 		}
 	}

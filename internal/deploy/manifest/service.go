@@ -14,10 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-const (
-	namespaceLabel   = "fairlead.dev/namespace"
-	defaultNamespace = "default"
-)
+const namespaceLabel = "fairlead.dev/namespace"
 
 // Service is the state that a manifest requests. If its Instances or Traffic are unset, the service
 // keeps the current values.
@@ -79,9 +76,14 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	return req, nil
 }
 
+// Namespace returns the namespace of the manifest, or the default one.
+func (s Service) Namespace() string {
+	return cmp.Or(s.Labels[namespaceLabel], service.DefaultNamespace)
+}
+
 func (s Service) checkNamespace(current *fairleadv1.Service) error {
-	have := cmp.Or(current.GetLabels()[namespaceLabel], defaultNamespace)
-	want := cmp.Or(s.Labels[namespaceLabel], defaultNamespace)
+	have := cmp.Or(current.GetLabels()[namespaceLabel], service.DefaultNamespace)
+	want := s.Namespace()
 	if current == nil || have == want {
 		return nil
 	}

@@ -40,6 +40,8 @@ const (
 // Secret describes a secret without its values.
 type Secret struct {
 	Name string `json:"name"`
+	// Namespace keeps the manifests of other namespaces from replacing the secret.
+	Namespace string `json:"namespace"`
 	// Latest is the highest version number so far. It outlives a deletion, so that an old revision never
 	// receives the values of a new secret with the same name.
 	Latest int `json:"latest"`
@@ -156,8 +158,9 @@ func (s *Store) PullCredentials(ctx context.Context, name string) ([]byte, error
 }
 
 // Set adds a version to a secret, creating the secret if necessary, and deletes versions that are no
-// longer retained. It adds nothing if the latest version has the same values.
-func (s *Store) Set(ctx context.Context, name string, values service.SecretValues, author service.Author) (result Secret, added bool, err error) {
+// longer retained. It adds nothing if the latest version has the same values. If namespace is not
+// empty, an existing secret must be in that namespace.
+func (s *Store) Set(ctx context.Context, namespace, name string, values service.SecretValues, author service.Author) (result Secret, added bool, err error) {
 	if err := values.Validate(); err != nil {
 		return Secret{}, false, err
 	}
@@ -166,6 +169,11 @@ func (s *Store) Set(ctx context.Context, name string, values service.SecretValue
 		return Secret{}, false, err
 	}
 	result, err = s.update(ctx, name, func(tx *records.Tx, secret *Secret) error {
+		if len(secret.Versions) == 0 {
+			secret.Namespace = cmp.Or(namespace, service.DefaultNamespace)
+		} else if err := service.CheckSecretNamespace(name, secret.Namespace, namespace); err != nil {
+			return err
+		}
 		// A version that cannot be decrypted is superseded: this is how a lost key is recovered from.
 		latest, err := s.decrypt(ctx, name, secret.Latest)
 		if added = err != nil || !maps.EqualFunc(latest, values, bytes.Equal); !added {

@@ -31,7 +31,7 @@ func newFixture(t *testing.T) fixture {
 func (f fixture) set(url string) int {
 	f.t.Helper()
 	values := service.SecretValues{"url": []byte(url), "admin": []byte("root")}
-	s, _, err := f.Set(f.t.Context(), "db", values, service.Author{})
+	s, _, err := f.Set(f.t.Context(), "", "db", values, service.Author{})
 	must(f.t, err)
 	return s.Latest
 }
@@ -190,5 +190,16 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestSet_KeepsTheNamespace(t *testing.T) {
+	f := newFixture(t)
+	for _, namespace := range []string{"prod", "", "staging", "prod"} {
+		values := service.SecretValues{"url": []byte(namespace)}
+		_, added, err := f.Set(t.Context(), namespace, "db", values, service.Author{})
+		if want := namespace != "staging"; added != want || (err == nil) != want {
+			t.Errorf("Set in %q = %v, %v", namespace, added, err)
+		}
 	}
 }

@@ -54,4 +54,6 @@ type HostState struct {
 	NoLimitsReason string
 	// NoContainerRuntime is true if the host cannot run container images.
 	NoContainerRuntime bool
+	// Volumes names the volumes that the host's containers can mount.
+	Volumes []string
 }

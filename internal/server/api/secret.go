@@ -23,7 +23,7 @@ type secretAPI struct {
 // SetSecret adds a version to a secret.
 func (a *secretAPI) SetSecret(ctx context.Context, req *connect.Request[fairleadv1.SetSecretRequest]) (*connect.Response[fairleadv1.SetSecretResponse], error) {
 	author := service.Author{By: authenticatedName(ctx), At: time.Now()}
-	s, added, err := a.secrets.Set(ctx, req.Msg.GetName(), req.Msg.GetValues(), author)
+	s, added, err := a.secrets.Set(ctx, req.Msg.GetNamespace(), req.Msg.GetName(), req.Msg.GetValues(), author)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +74,7 @@ func (a *secretAPI) DeleteSecret(ctx context.Context, req *connect.Request[fairl
 }
 
 func secretProto(s secret.Secret, users []secret.User) *fairleadv1.Secret {
-	out := &fairleadv1.Secret{Name: s.Name}
+	out := &fairleadv1.Secret{Name: s.Name, Namespace: s.Namespace}
 	for _, v := range s.Versions {
 		out.Versions = append(out.Versions, &fairleadv1.SecretVersion{
 			Version: int32(v.Number), Keys: v.Keys, CreatedAt: timestamppb.New(v.At), CreatedBy: v.By,

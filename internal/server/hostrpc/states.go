@@ -213,8 +213,8 @@ func (e *hostEntry) summary(now time.Time) fleet.HostState {
 		Host: e.host, Connected: e.conn != nil, SinceLastSeen: now.Sub(e.lastSeen), Reported: e.reported,
 		Leaving: e.leaving, Left: e.left, FreeBytes: e.capacity.GetFreeBytes(), UnschedulableReason: e.capacity.GetUnschedulableReason(),
 		MemoryBytes: e.capacity.GetMemoryBytes(), NoLimitsReason: e.capacity.GetNoLimitsReason(),
-		NoContainerRuntime: e.capacity.GetNoContainerRuntime(),
-		FullReports:        e.fullReports,
+		NoContainerRuntime: e.capacity.GetNoContainerRuntime(), Volumes: e.capacity.GetVolumes(),
+		FullReports: e.fullReports,
 	}
 }
 

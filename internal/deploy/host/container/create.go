@@ -18,6 +18,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -40,6 +41,8 @@ type bundle struct {
 	RunAsNonRoot bool
 	EmptyDirs    int
 	Mounts       []driver.Mount
+	Volumes      []service.VolumeMount
+	VolumeDirs   map[string]string // by volume name
 	Network      network
 	StopSignal   syscall.Signal
 	IDs          userns.Mapping
@@ -80,13 +83,16 @@ func (b *bundle) create() error {
 	if err := cmp.Or(mountRoot(b.Layers, b.IDs), b.writeFiles()); err != nil {
 		return err
 	}
-	if err := cmp.Or(b.setUser(), findProgram(b.Spec.Process), b.setSeccomp()); err != nil {
+	if err := cmp.Or(b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
 		return err
 	}
 	for _, m := range b.Mounts {
 		if err := grantFiles(m.Source, b.Spec.Process.User); err != nil {
 			return err
 		}
+	}
+	if err := b.mountVolumes(); err != nil {
+		return err
 	}
 	forExec := *b.Spec.Process
 	forExec.Args, forExec.Env = nil, nil

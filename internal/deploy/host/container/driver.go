@@ -55,6 +55,8 @@ type Driver struct {
 	IDs userns.Mapping
 	// PullSecret returns the Docker config.json file that the named secret holds.
 	PullSecret func(ctx context.Context, name string) ([]byte, error)
+	// Volumes is the result of [ResolveVolumes].
+	Volumes map[string]string
 }
 
 func bundlePath(stateDir string, elem ...string) string {
@@ -121,6 +123,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 	return bundle{
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Network: net,
 		Layers: img.Layers, EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
+		Volumes: c.Volumes, VolumeDirs: d.Volumes,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
 		StopSignal: stopSignal(img.Config.StopSignal),
 		Spec: specs.Spec{

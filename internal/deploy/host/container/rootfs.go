@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -82,8 +83,9 @@ func lookupUser(name string) (specs.User, error) {
 	return u, nil
 }
 
-// findProgram returns an error unless the mounted image contains the process's program.
-func findProgram(p *specs.Process) error {
+// findProgram returns an error unless the mounted image contains the process's program, or a
+// volume may.
+func findProgram(p *specs.Process, volumes []service.VolumeMount) error {
 	program, dirs := p.Args[0], []string{""}
 	for _, entry := range p.Env {
 		if list, ok := strings.CutPrefix(entry, "PATH="); ok && !strings.Contains(program, "/") {
@@ -94,6 +96,11 @@ func findProgram(p *specs.Process) error {
 		file := path.Join(dir, program)
 		if !path.IsAbs(file) {
 			file = path.Join(p.Cwd, file)
+		}
+		for _, v := range volumes {
+			if isWithin(file, v.Path) {
+				return nil
+			}
 		}
 		if _, info := statFile(file); info != nil && info.Mode()&0o111 != 0 {
 			return nil

@@ -152,11 +152,32 @@ func mounts(spec driver.Spec, canMountSysfs bool) []specs.Mount {
 	for i, target := range spec.Template.Container.EmptyDirs {
 		all = append(all, mount("bind", emptyDirName(i), target, "rbind nodev"))
 	}
+	for i, v := range spec.Template.Container.Volumes {
+		options := "bind nodev"
+		if v.ReadOnly {
+			options += " ro"
+		}
+		all = append(all, mount("bind", volumeMountPoint(i), v.Path, options))
+	}
+	for _, target := range readOnlyDirs(spec.Template) { // runc applies ro after mounting their files
+		all = append(all, mount("tmpfs", "tmpfs", target, "ro nodev noexec mode=755"))
+	}
 	for _, m := range spec.Mounts {
 		all = append(all, readOnly(m.Source, m.Target))
 	}
 	slices.SortStableFunc(all, func(a, b specs.Mount) int { return strings.Compare(a.Destination, b.Destination) })
 	return all
+}
+
+// readOnlyDirs returns the directories that hold nothing but secret files.
+func readOnlyDirs(t service.Template) []string {
+	dirs := slices.Clone(t.Container.ReadOnlyDirs)
+	for _, s := range t.Secrets {
+		if s.AllKeys && s.Path != "" {
+			dirs = append(dirs, s.Path)
+		}
+	}
+	return dirs
 }
 
 func emptyDirName(i int) string { return "empty-" + strconv.Itoa(i) }

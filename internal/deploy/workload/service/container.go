@@ -2,7 +2,6 @@ package service
 
 import (
 	"cmp"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -10,11 +9,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// maxEmptyDirs limits the number of empty directories in a container.
-const maxEmptyDirs = 64
-
 var (
-	capabilityName = regexp.MustCompile(`^[A-Za-z_]+$`)
+	capabilityNames = strings.Fields(`ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF
+		CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE
+		LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW
+		PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE
+		SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM`)
 	// imageReference matches [REGISTRY/]NAME[:TAG][@DIGEST].
 	imageReference = regexp.MustCompile(`^([\w.:\[\]-]+/)?\w[\w./-]*(:\w[\w.-]*)?(@sha256:[0-9a-f]+)?$`)
 )
@@ -34,7 +34,7 @@ func (t Template) checkContainer() error {
 		return nil
 	case !t.IsContainer():
 		return naming.Invalidf("add --image, or remove the container settings",
-			"container settings, such as a port or a pull secret, require an image")
+			"container settings, such as a port, a volume or a pull secret, require an image")
 	case t.Source != "" || t.Artifact != "":
 		return naming.Invalidf("add the files to the image",
 			"an image cannot be combined with a source directory or an uploaded executable")
@@ -44,11 +44,11 @@ func (t Template) checkContainer() error {
 		return naming.Invalidf("omit the command to use the image's entrypoint", "the command is empty")
 	}
 	for _, capability := range c.DropCapabilities {
-		if !capabilityName.MatchString(capability) {
-			return naming.Invalidf("use a name such as NET_RAW, or ALL", "invalid capability %q", capability)
+		if !slices.Contains(capabilityNames, strings.TrimPrefix(strings.ToUpper(capability), "CAP_")) {
+			return naming.Invalidf("use a name such as NET_RAW, or ALL", "unknown capability %q", capability)
 		}
 	}
-	return cmp.Or(c.checkImage(), c.checkEmptyDirs(), checkArguments(slices.Concat(t.Command, c.Args)))
+	return cmp.Or(c.checkImage(), c.checkMounts(), checkArguments(slices.Concat(t.Command, c.Args)))
 }
 
 func (c Container) checkImage() error {
@@ -64,18 +64,6 @@ func (c Container) checkImage() error {
 	}
 	if _, pinned, ok := strings.Cut(c.Image, "@"); ok && pinned != c.Digest {
 		return naming.Invalidf("", "image %s does not have the digest %s", c.Image, c.Digest)
-	}
-	return nil
-}
-
-func (c Container) checkEmptyDirs() error {
-	if len(c.EmptyDirs) > maxEmptyDirs {
-		return naming.Invalidf("", "too many empty directories: %d (the limit is %d)", len(c.EmptyDirs), maxEmptyDirs)
-	}
-	for _, dir := range c.EmptyDirs {
-		if !path.IsAbs(dir) || path.Clean(dir) == "/" || strings.ContainsRune(dir, 0) {
-			return naming.Invalidf("use an absolute path other than /", "invalid path %q for an empty directory", dir)
-		}
 	}
 	return nil
 }

@@ -22,7 +22,10 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 		r, known := findRevision(revs, name)
 		return known && r.Template.Equal(requested.Template)
 	}
-	if requested.PinnedTrafficText() == "" && slices.ContainsFunc(catalog.Traffic, func(p TrafficShare) bool { return p.Percent > 0 && !serves(p.Revision) }) {
+	stale := func(p TrafficShare) bool {
+		return p.Percent > 0 && !serves(p.Revision) && !requested.TargetsRevision(p.Revision)
+	}
+	if requested.PinnedTrafficText() == "" && slices.ContainsFunc(catalog.Traffic, stale) {
 		return false
 	}
 	return len(catalog.Traffic) > 0 && serves(catalog.Latest) && !requested.Paused

@@ -273,6 +273,13 @@ func TestUpToDate_RequiresServingTemplate(t *testing.T) {
 		"deleted":                 {old: func(d *Desired) { d.Deleted = true }},
 		"pinned, latest met":      {old: func(d *Desired) { d.Traffic = []Target{{Revision: "hello-00001", Percent: 100}, {}} }, want: true},
 		"different pin requested": {edit: func(e *DeployEdit) { e.NoTraffic = true }},
+		"split with the latest": {
+			old: func(d *Desired) { d.Traffic = []Target{{Revision: "hello-00001", Percent: 50}, {Percent: 50}} },
+			catalog: func(c *Catalog) {
+				c.Traffic = []TrafficShare{{Revision: "hello-00001", Percent: 50}, {Revision: c.Latest, Percent: 50}}
+			},
+			want: true,
+		},
 	} {
 		old, catalog, edit := base, served, DeployEdit{Template: validTemplate()}
 		catalog.Traffic = append([]TrafficShare(nil), served.Traffic...)

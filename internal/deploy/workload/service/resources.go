@@ -116,7 +116,7 @@ func (f hostFilter) rejection(host string, n int) string {
 	if f.serving && f.lacksRuntime(host) {
 		return "no container runtime"
 	}
-	return cmp.Or(f.cluster.UnschedulableReason(host), f.memoryShortage(host, n))
+	return cmp.Or(f.cluster.UnschedulableReason(host), f.missingVolume(host), f.memoryShortage(host, n))
 }
 
 func (f hostFilter) lacksRuntime(host string) bool {

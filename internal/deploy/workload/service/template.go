@@ -78,6 +78,9 @@ type Container struct {
 	RunAsNonRoot bool `json:"runAsNonRoot,omitempty"`
 	// DropCapabilities lists Linux capabilities to remove, such as "NET_RAW" or "ALL".
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
+	// ReadOnlyDirs lists the absolute paths of directories that hold only the secret files below them.
+	ReadOnlyDirs []string      `json:"readOnlyDirs,omitempty"`
+	Volumes      []VolumeMount `json:"volumes,omitempty"`
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
@@ -134,16 +137,14 @@ func (t Template) Equal(o Template) bool { return bytes.Equal(t.encode(), o.enco
 // encode returns the canonical encoding of t, with the field numbers of template.proto.
 func (t Template) encode() canonical.Message {
 	var empty canonical.Message
-	c, r, md := t.Container, t.Resources, t.Metadata
+	r, md := t.Resources, t.Metadata
 	m := make(canonical.Message, 0, 256).List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
 		Text(5, t.Source).Text(6, t.User).Int(7, int64(t.Concurrency)).
 		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
 		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent).
 		Text(14, string(t.nonDefaultProtocol())).Duration(15, t.GracePeriod).
 		Optional(16, empty.Text(1, md.Name).Map(2, md.Labels).Map(3, md.Annotations)).
-		Optional(17, empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
-			Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
-			List(9, c.DropCapabilities)).
+		Optional(17, t.Container.encode()).
 		Optional(18, empty.Int(1, r.MemoryBytes).Int(2, r.MemoryRequestBytes).Int(3, r.MilliCPU).Int(4, r.MaxProcesses)).
 		Optional(19, encodeProbe(t.Probes.Startup)).
 		Optional(20, encodeProbe(t.Probes.Readiness)).
@@ -151,6 +152,17 @@ func (t Template) encode() canonical.Message {
 	for _, s := range t.Secrets {
 		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
 			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
+	}
+	return m
+}
+
+func (c Container) encode() canonical.Message {
+	var empty canonical.Message
+	m := empty.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
+		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
+		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs)
+	for _, v := range c.Volumes {
+		m = m.Nested(11, empty.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly))
 	}
 	return m
 }

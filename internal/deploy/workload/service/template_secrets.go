@@ -28,6 +28,19 @@ var secretNamePattern = regexp.MustCompile(`^[\w.-]+$`)
 // CheckSecretName returns an error unless name can name a secret.
 func CheckSecretName(name string) error { return checkSecretIdentifier("name", name) }
 
+// DefaultNamespace is the namespace of a service or secret that was created without one.
+const DefaultNamespace = "default"
+
+// CheckSecretNamespace returns an error if an update of a secret requests a namespace
+// other than its current one.
+func CheckSecretNamespace(name, current, requested string) error {
+	if requested == "" || requested == current {
+		return nil
+	}
+	return naming.Invalidf("choose another name, or to update that secret, set metadata.namespace to "+current,
+		"the name %s is taken by a secret in namespace %s", name, current)
+}
+
 // checkSecretIdentifier validates a secret's name or key. A valid one is safe as a file name.
 func checkSecretIdentifier(kind, s string) error {
 	if len(s) > 253 || !secretNamePattern.MatchString(s) || s == "." || s == ".." {

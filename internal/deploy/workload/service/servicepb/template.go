@@ -23,7 +23,7 @@ func TemplateProto(t service.Template) *pb.Template {
 		Container: omitEmpty(&pb.Container{
 			Image: c.Image, Digest: c.Digest, PullSecret: c.PullSecret, Args: c.Args, Port: wire.ClampInt32(c.Port),
 			EmptyDirs: c.EmptyDirs, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
-			DropCapabilities: c.DropCapabilities,
+			DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, Volumes: volumesProto(c.Volumes),
 		}),
 		Resources: omitEmpty(&pb.Resources{
 			MemoryBytes: r.MemoryBytes, MemoryRequestBytes: r.MemoryRequestBytes,
@@ -64,6 +64,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 			Image: c.GetImage(), Digest: c.GetDigest(), PullSecret: c.GetPullSecret(), Args: c.GetArgs(),
 			Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), ReadOnlyRoot: c.GetReadOnlyRoot(),
 			RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
+			ReadOnlyDirs: c.GetReadOnlyDirs(), Volumes: volumesFromProto(c.GetVolumes()),
 		},
 		Resources: service.Resources{
 			MemoryBytes: r.GetMemoryBytes(), MemoryRequestBytes: r.GetMemoryRequestBytes(),
@@ -82,4 +83,20 @@ func TemplateFromProto(p *pb.Template) service.Template {
 		})
 	}
 	return t
+}
+
+func volumesProto(volumes []service.VolumeMount) (out []*pb.VolumeMount) {
+	for _, v := range volumes {
+		out = append(out, &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
+	}
+	return out
+}
+
+func volumesFromProto(volumes []*pb.VolumeMount) (out []service.VolumeMount) {
+	for _, v := range volumes {
+		out = append(out, service.VolumeMount{
+			Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(),
+		})
+	}
+	return out
 }

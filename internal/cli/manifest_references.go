@@ -1,0 +1,100 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+// checkReferences warns about each secret and revision that the services need and that does not exist,
+// and reports whether all do. It returns an error if the set would replace another namespace's secret.
+func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool, _ error) {
+	resp, err := cl.secrets.ListSecrets(c.ctx, connect.NewRequest(&fairleadv1.ListSecretsRequest{}))
+	if err != nil {
+		return false, apiError(err)
+	}
+	stored := map[string]*fairleadv1.Secret{}
+	for _, s := range resp.Msg.GetSecrets() {
+		name := s.GetName()
+		if err := service.CheckSecretNamespace(name, s.GetNamespace(), set.secrets[name].Namespace); err != nil {
+			return false, err
+		}
+		stored[name] = s
+	}
+	complete = true
+	for _, s := range set.services {
+		warn := func(format string, args ...any) {
+			fmt.Fprintln(c.env.Stderr, "warning:", s.Name, sanitize(fmt.Sprintf(format, args...)))
+		}
+		for _, ref := range s.secretRefs() {
+			namespace := cmp.Or(set.secrets[ref.Name].Namespace, stored[ref.Name].GetNamespace(), service.DefaultNamespace)
+			if namespace != service.DefaultNamespace && namespace != s.Namespace() {
+				warn("uses secret %s of another namespace, %s", ref.Name, namespace)
+			}
+			if part := missingPart(ref, stored[ref.Name], set.secrets[ref.Name].Values); part != "" && !ref.Optional {
+				warn("needs %s; create it first with `fairlead secret set`", part)
+				complete = false
+			}
+		}
+		for _, t := range s.Traffic {
+			if _, exists := s.revisionNames[t.Revision]; !exists && (t.Percent > 0 || t.Tag != "") {
+				warn("has no revision %q; deploy it first, or remove it from spec.traffic", t.Revision)
+				complete = false
+			}
+		}
+	}
+	return complete, nil
+}
+
+// secretRefs returns the service's references to secrets, including its pull secret.
+func (s *manifestService) secretRefs() []service.SecretRef {
+	t := s.Template(s.digest)
+	if name := t.Container.PullSecret; name != "" {
+		return append(slices.Clone(t.Secrets), service.SecretRef{Name: name})
+	}
+	return t.Secrets
+}
+
+// missingPart describes what ref selects but a secret would lack once added is set, or returns "".
+// stored and added may be nil.
+func missingPart(ref service.SecretRef, stored *fairleadv1.Secret, added service.SecretValues) string {
+	var keys []string
+	for _, v := range stored.GetVersions() {
+		if ref.Version == 0 || ref.Version == int(v.GetVersion()) {
+			keys = v.GetKeys()
+		}
+	}
+	if added != nil && (ref.Version == 0 || keys == nil) { // the new version's number is not known yet
+		keys = added.Keys()
+	}
+	switch {
+	case keys == nil && stored == nil:
+		return "secret " + ref.Name
+	case keys == nil:
+		return fmt.Sprintf("version %d of secret %s", ref.Version, ref.Name)
+	case ref.Key != "" && !slices.Contains(keys, ref.Key):
+		return fmt.Sprintf("key %s of secret %s", ref.Key, ref.Name)
+	}
+	return ""
+}
+
+func (s *manifestService) loadRevisionNames(c *invocation, cl *client) error {
+	own := s.request.GetTemplate().GetMetadata().GetName()
+	names := map[string]string{"": "", service.LatestRevision: "", own: own}
+	if s.base != nil {
+		resp, err := cl.ListRevisions(c.ctx, connect.NewRequest(&fairleadv1.ListRevisionsRequest{Service: s.Name}))
+		if err != nil {
+			return apiError(err)
+		}
+		for _, r := range resp.Msg.GetRevisions() {
+			names[r.GetName()], names[r.GetAlias()] = cmp.Or(r.GetAlias(), r.GetName()), r.GetAlias()
+		}
+	}
+	s.revisionNames = names
+	return nil
+}

@@ -1,0 +1,131 @@
+package container
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// ResolveVolumes returns the absolute directory of each volume, by name. It returns an
+// [errcode.Invalid] error if one is missing, or overlaps one of stateDirs, in which the host's files
+// are private and may be deleted. stateDirs must be absolute.
+func ResolveVolumes(volumes map[string]string, stateDirs ...string) (map[string]string, error) {
+	resolved := map[string]string{}
+	for name, dir := range volumes {
+		abs, err := filepath.Abs(dir)
+		if err := cmp.Or(err, service.CheckVolumeName(name)); err != nil {
+			return nil, err
+		}
+		if info, err := os.Stat(dir); err != nil || !info.IsDir() {
+			return nil, errcode.New(errcode.Invalid, "create or mount the directory first",
+				"cannot use %q as volume %s: %w", dir, name, cmp.Or(err, error(unix.ENOTDIR)))
+		}
+		abs = resolveLinks(abs)
+		for _, stateDir := range stateDirs {
+			if stateDir = resolveLinks(stateDir); isWithin(abs, stateDir) || isWithin(stateDir, abs) {
+				return nil, errcode.New(errcode.Invalid, "choose a separate directory",
+					"volume %s overlaps the state directory %s", name, stateDir)
+			}
+		}
+		resolved[name] = abs
+	}
+	return resolved, nil
+}
+
+// resolveLinks resolves the symbolic links in the part of an absolute path that exists.
+func resolveLinks(path string) string {
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	return filepath.Join(resolveLinks(filepath.Dir(path)), filepath.Base(path))
+}
+
+// isWithin reports whether path is dir or is below it.
+func isWithin(path, dir string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rel)
+}
+
+func volumeMountPoint(i int) string { return "volume-" + strconv.Itoa(i) }
+
+// mountVolumes mounts the container's volumes in the bundle directory, for runc to bind. It must follow
+// mountRoot, which makes mounts private: the host then sees only empty mount points, so that deleting
+// the bundle cannot reach a volume's contents.
+func (b *bundle) mountVolumes() error {
+	for i, v := range b.Volumes {
+		dir, ok := b.VolumeDirs[v.Name]
+		if !ok {
+			return errcode.New(errcode.Invalid, "", "missing volume: start the host with --volume %s=DIR", v.Name)
+		}
+		source, err := openVolume(dir, v)
+		if err == nil {
+			err = cmp.Or(bindOpenFile(source, volumeMountPoint(i)), source.Close(), b.keepNoExec(volumeMountPoint(i)))
+		}
+		if err != nil {
+			return fmt.Errorf("cannot mount volume %s: %w", v.Name, err)
+		}
+	}
+	return nil
+}
+
+// keepNoExec adds the option noexec to the mount of source if its storage has it. runc would otherwise
+// clear the option or, without root, fail to.
+func (b *bundle) keepNoExec(source string) error {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(source, &stat); err != nil || stat.Flags&unix.ST_NOEXEC == 0 {
+		return err
+	}
+	for i, m := range b.Spec.Mounts {
+		if m.Source == source {
+			b.Spec.Mounts[i].Options = append(m.Options, "noexec")
+		}
+	}
+	return nil
+}
+
+// openVolume opens v.SubPath without following links out of dir. For a writable mount, a missing
+// directory is created with the permissions of dir, as in Kubernetes.
+func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	name := filepath.Clean(v.SubPath)
+	if _, err := root.Stat(name); errors.Is(err, fs.ErrNotExist) && !v.ReadOnly {
+		var parent unix.Stat_t
+		if err := cmp.Or(unix.Stat(dir, &parent), root.MkdirAll(name, 0o755)); err != nil {
+			return nil, err
+		}
+		// Buckets and some NFS exports refuse these changes, and apply their own permissions.
+		_ = root.Chmod(name, fs.FileMode(parent.Mode).Perm())
+		_ = root.Lchown(name, int(parent.Uid), int(parent.Gid))
+	}
+	return root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // a FIFO must not block the start
+}
+
+// bindOpenFile mounts source at a new mount point. It uses the descriptor, because another container
+// could replace the path with a link. It omits nested mounts, which would stay writable.
+func bindOpenFile(source *os.File, target string) error {
+	info, err := source.Stat()
+	switch {
+	case err != nil:
+	case info.IsDir():
+		err = os.Mkdir(target, 0o700)
+	default:
+		err = os.WriteFile(target, nil, 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	return unix.Mount(fmt.Sprintf("/proc/self/fd/%d", source.Fd()), target, "", unix.MS_BIND, "")
+}

@@ -1,0 +1,122 @@
+package manifest
+
+import (
+	"cmp"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+func (c converter) volumes() {
+	byName := map[string]volume{}
+	for i, v := range c.pod.Volumes {
+		at := elementPath(podPath+".volumes", i)
+		if _, duplicate := byName[v.Name]; duplicate {
+			c.add(Invalid, at, "duplicate volume %s", v.Name)
+		}
+		byName[v.Name] = v
+		if v != (volume{Name: v.Name}) { // otherwise it defaults to emptyDir
+			c.exactlyOne(at, "secret, configMap, emptyDir, csi, nfs and persistentVolumeClaim",
+				v.Secret != nil, v.ConfigMap != nil, v.EmptyDir != nil, v.CSI != nil, v.NFS != nil, v.Claim != nil)
+		}
+		if !slices.ContainsFunc(c.container.VolumeMounts, func(m volumeMount) bool { return m.Name == v.Name }) {
+			c.add(NoEffect, at, "has no effect, because it is not mounted")
+		}
+	}
+	mounted := map[[2]string]bool{} // by volume and subPath
+	for i, m := range c.container.VolumeMounts {
+		at, dir := elementPath(containerPath+".volumeMounts", i), [2]string{m.Name, m.SubPath}
+		switch v, ok := byName[m.Name]; {
+		case !ok:
+			c.add(Invalid, at+".name", "there is no volume %q", m.Name)
+		case v.Secret != nil:
+			c.mountFiles(at, m, *v.Secret, false)
+		case v.ConfigMap != nil:
+			c.mountFiles(at, m, secretVolume(*v.ConfigMap), true)
+		case !c.t.IsContainer():
+			c.add(Unsupported, at, "without an image, only secret and configMap volumes can be mounted")
+		case v.isOnHost():
+			c.mountHostVolume(at, m, v)
+		case mounted[dir]:
+			c.add(Unsupported, at, "an emptyDir volume can be mounted only once")
+		case m.ReadOnly:
+			mounted[dir] = true
+			c.t.Container.ReadOnlyDirs = append(c.t.Container.ReadOnlyDirs, m.MountPath)
+		default:
+			mounted[dir] = true
+			c.t.Container.EmptyDirs = append(c.t.Container.EmptyDirs, m.MountPath)
+		}
+	}
+}
+
+func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {
+	mount := func(key, target string, allKeys bool) {
+		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
+		ref.Path, ref.AllKeys = target, allKeys
+		c.addSecretRef(at, isConfigMap, ref)
+	}
+	selected := slices.IndexFunc(v.Items, func(item volumeItem) bool { return item.Path == m.SubPath })
+	switch {
+	case m.MountPath == "":
+		c.add(Invalid, at+".mountPath", "is required")
+	case len(v.Items) == 0:
+		mount(m.SubPath, m.MountPath, m.SubPath == "")
+	case m.SubPath == "":
+		if c.t.IsContainer() {
+			c.t.Container.ReadOnlyDirs = append(c.t.Container.ReadOnlyDirs, m.MountPath)
+		}
+		for _, item := range v.Items {
+			if !filepath.IsLocal(item.Path) {
+				c.add(Invalid, at, "item path %q is outside volume %s", item.Path, m.Name)
+			}
+			mount(item.Key, path.Join(m.MountPath, item.Path), false)
+		}
+	case selected >= 0:
+		mount(v.Items[selected].Key, m.MountPath, false)
+	default:
+		c.add(Invalid, at+".subPath", "volume %s has no item with this path", m.Name)
+	}
+}
+
+func (v volume) isOnHost() bool { return v.CSI != nil || v.NFS != nil || v.Claim != nil }
+
+func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
+	var out service.VolumeMount
+	switch {
+	case v.CSI != nil:
+		out = c.bucketMount(at, *v.CSI)
+	case v.NFS != nil:
+		out.Name, out.ReadOnly = v.NFS.Server+":"+path.Clean(v.NFS.Path), v.NFS.ReadOnly
+	default:
+		out.Name, out.ReadOnly = v.Claim.Name, v.Claim.ReadOnly
+	}
+	if out.SubPath != "" && m.SubPath != "" { // a link at subPath could lead out of only-dir
+		c.add(Unsupported, at+".subPath", "cannot be combined with only-dir; put the whole path in one of them")
+	}
+	out.Path, out.SubPath, out.ReadOnly = m.MountPath, cmp.Or(m.SubPath, out.SubPath), out.ReadOnly || m.ReadOnly
+	c.checkPart(at, service.Template{Container: service.Container{Volumes: []service.VolumeMount{out}}})
+	c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
+	c.t.Container.Volumes = append(c.t.Container.Volumes, out)
+}
+
+// bucketMount applies the gcsfuse options that limit access to a bucket.
+func (c converter) bucketMount(at string, v csiVolume) service.VolumeMount {
+	out := service.VolumeMount{Name: v.Bucket.Name, ReadOnly: v.ReadOnly}
+	for option := range strings.SplitSeq(v.Bucket.MountOptions, ",") {
+		option = strings.TrimLeft(strings.TrimSpace(option), "-")
+		switch dir, isOnlyDir := strings.CutPrefix(option, "only-dir="); {
+		case isOnlyDir:
+			out.SubPath = strings.Trim(dir, "/")
+		case option == "ro" || option == "o=ro":
+			out.ReadOnly = true
+		case strings.Contains(strings.ToLower(option), "only"):
+			c.add(Unsupported, at, "the mount option %q is not supported; use only-dir=DIR or ro, separated by commas", option)
+		case option != "":
+			c.add(NoEffect, at, "the mount option %q has no effect; use it when mounting the bucket on the host", option)
+		}
+	}
+	return out
+}

@@ -1,0 +1,21 @@
+package service
+
+import (
+	"errors"
+	"testing"
+)
+
+func TestGrow_UsesOnlyHostsWithTheVolumes(t *testing.T) {
+	cs := twoHosts()
+	r := Revision{Template: Template{Container: Container{Image: "web", Volumes: []VolumeMount{{Name: "data"}}}}}
+	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
+		t.Errorf("Grow = %v, want ErrNoCapacity", err)
+	}
+	b := cs.Hosts["b"]
+	b.Volumes = []string{"data"}
+	cs.Hosts["b"] = b
+	r, err := r.Grow(2, cs)
+	if _, hosts := countSlots(r.Slots); err != nil || hosts["b"] != 2 {
+		t.Errorf("placement = %v, %v; want 2 on b", hosts, err)
+	}
+}
