@@ -249,3 +249,13 @@ func TestGateway_SetsForwardingHeaders(t *testing.T) {
 		t.Errorf("response = %d %q, want a 404 that lists the known host names", code, body)
 	}
 }
+
+func TestDelete_ReportsForcedKill(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up()
+	w.must("deploy", "hello", "--grace-period", "1s", "--", "sh", "-c", `trap "" TERM; "$0"; sleep 700`, testapp)
+	if r := w.must("delete", "hello"); !strings.Contains(r.stdout+r.stderr, "1 had to be killed") {
+		t.Errorf("delete did not report the forced kill:\n%s%s", r.stdout, r.stderr)
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -21,10 +23,29 @@ const maxQueuedKills = 256
 // At most one event is added for each revision and [service.ExitEventInterval].
 func (c *Controller) RecordForcedKill(i fleet.Instance) {
 	if t := c.currentTerm(); t != nil {
+		t.cluster.kills.add(i.Service)
 		select {
 		case t.kills.queue <- i:
 		default: // the host has logged it
 		}
+	}
+}
+
+// killCounters counts the forced kills of services that are being deleted, whose events are erased.
+type killCounters struct {
+	byService sync.Map // of *atomic.Int64
+}
+
+// watch counts a service's forced kills until stop is called.
+func (k *killCounters) watch(name string) (count *atomic.Int64, stop func()) {
+	count = new(atomic.Int64)
+	k.byService.Store(name, count)
+	return count, func() { k.byService.Delete(name) }
+}
+
+func (k *killCounters) add(name string) {
+	if count, ok := k.byService.Load(name); ok {
+		count.(*atomic.Int64).Add(1)
 	}
 }
 

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -12,6 +13,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
+
+// removalTimeout limits the wait for hosts to remove exited instances, which is when they report
+// forced kills.
+const removalTimeout = 2 * time.Second
 
 // teardownSaga deletes a service: first its routes, then its instances, its records and finally its
 // tombstone. It also handles a service that remains only in a gateway's cached routes.
@@ -59,6 +64,8 @@ func (t *teardownSaga) verifyRoutesWithdrawn(context.Context, *saga.Run) (bool, 
 
 // stopAll stops every slot of every revision and waits for the processes to exit.
 func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
+	kills, stopCounting := t.op.cluster.kills.watch(t.op.service)
+	defer stopCounting()
 	stopTime, n := time.Duration(0), 0
 	for _, doc := range t.op.snapshot().Revisions {
 		rev := doc.Value
@@ -71,21 +78,30 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	err := t.op.await(ctx, r, stopTime+commandTimeout, func() (bool, time.Duration, error) { return !t.hasRunningProcess(), 0, nil })
-	r.SetText("%s stopped", plural(n, "instance"))
+	err := t.awaitNone(ctx, r, stopTime+commandTimeout, func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
+	if err == nil {
+		err = t.awaitNone(ctx, r, removalTimeout, func(fleet.Instance) bool { return true })
+	}
+	text := plural(n, "instance") + " stopped"
+	if killed := kills.Load(); killed > 0 {
+		text += fmt.Sprintf("; %d had to be killed after the grace period", killed)
+	}
+	r.SetText("%s", text)
 	return ignoreError(err, errWaitTimeout) // the hosts have persisted the stop commands
 }
 
-// hasRunningProcess reports whether a connected host still runs a process of the service.
-func (t *teardownSaga) hasRunningProcess() bool {
-	for _, h := range t.hosts.States() {
-		for _, i := range h.Instances {
-			if i.Service == t.op.service && i.State != fleet.InstanceExited && h.Connected {
-				return true
+// awaitNone waits until no connected host reports a matching instance of the service.
+func (t *teardownSaga) awaitNone(ctx context.Context, r *saga.Run, timeout time.Duration, match func(fleet.Instance) bool) error {
+	return t.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
+		for _, h := range t.hosts.States() {
+			for _, i := range h.Instances {
+				if h.Connected && i.Service == t.op.service && match(i) {
+					return false, 0, nil
+				}
 			}
 		}
-	}
-	return false
+		return true, 0, nil
+	})
 }
 
 func (t *teardownSaga) verifyAllSlotsStopped(context.Context, *saga.Run) (bool, error) {
