@@ -32,7 +32,7 @@ func (b *bench) startCluster(ctx context.Context, flags ...string) (*cluster, er
 		return nil, err
 	}
 	args := []string{
-		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops,
+		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof",
 		"--host-listen", p.hostListen,
 	}
 	p.process, err = startProcess(p.env(), program, append(args, flags...)...)

@@ -110,7 +110,7 @@ func (c *agentCaller) callN(n int) {
 
 func (f *smallCluster) startAgent(identity, socket string) *process {
 	f.t.Helper()
-	p := f.start("agent", "--identity", identity, "--control", f.api, "--socket", socket, "--data", filepath.Join(f.data, "machine"), "--ops", "127.0.0.1:0", "--listen", "127.0.0.1:0")
+	p := f.start("agent", "--identity", identity, "--control", f.api, "--socket", socket, "--data", filepath.Join(f.data, "machine"), "--pprof", "--ops", "127.0.0.1:0", "--listen", "127.0.0.1:0")
 	p.waitFor("agent is up")
 	return p
 }

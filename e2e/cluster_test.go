@@ -92,7 +92,7 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 		binary = o.controlBinary
 	}
 	p.control = p.member("control", "control is up", func() *exec.Cmd {
-		line := p.commandLine(append([]string{binary, "control", "--data", p.data, "--api", p.api, "--ops", p.ops}, o.controlArgs...)...)
+		line := p.commandLine(append([]string{binary, "control", "--data", p.data, "--api", p.api, "--pprof", "--ops", p.ops}, o.controlArgs...)...)
 		cmd := exec.Command(line[0], line[1:]...)
 		cmd.Env = o.controlEnv
 		return cmd
@@ -128,7 +128,7 @@ type gatewayOptions struct {
 func (p *cluster) addGatewayAt(name string, at gatewayOptions, token string) {
 	m := p.member(name, "gateway is up", func() *exec.Cmd {
 		args := append(p.commandLine(at.enter...), fairlead, "gateway", "--name", name, "--data", p.data, "--control", at.control,
-			"--listen", at.listen, "--host-listen", at.hostListen, "--ops", "127.0.0.1:0", "--token", token)
+			"--listen", at.listen, "--host-listen", at.hostListen, "--pprof", "--ops", "127.0.0.1:0", "--token", token)
 		return exec.Command(args[0], args[1:]...)
 	})
 	m.start()
@@ -149,7 +149,7 @@ func (p *cluster) addHost(name, zone, token string) {
 	m := p.member(name, "host is up", func() *exec.Cmd {
 		line := p.commandLine(append([]string{
 			fairlead, "host", "--no-isolate", "--name", name, "--zone", zone, "--data", p.data, "--control", p.controlAddrs(),
-			"--ops", "127.0.0.1:0", "--token", token,
+			"--pprof", "--ops", "127.0.0.1:0", "--token", token,
 		}, p.hostArgs...)...)
 		return exec.Command(line[0], line[1:]...)
 	})

@@ -293,7 +293,7 @@ func (w *fixture) env() []string {
 // up starts everything in one process and waits until it is up.
 func (w *fixture) up(extra ...string) *process {
 	w.t.Helper()
-	args := append([]string{"up", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--host-listen", w.hostListen}, extra...)
+	args := append([]string{"up", "--pprof", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--host-listen", w.hostListen}, extra...)
 	p := w.start(args...)
 	p.waitFor("fairlead is up")
 	return p

@@ -37,7 +37,7 @@ func newHACluster(t *testing.T) *haCluster {
 	r.cluster = newCluster(t, clusterOptions{controlArgs: args, otherControl: r.b.api})
 	r.a, r.b.data = replica{r.control, r.data, r.api, r.ops}, filepath.Join(r.data, "b")
 	r.b.member = r.member("replica b", "control is up", func() *exec.Cmd {
-		return exec.Command(fairlead, append([]string{"control", "--data", r.b.data, "--api", r.b.api, "--ops", r.b.ops}, args...)...)
+		return exec.Command(fairlead, append([]string{"control", "--data", r.b.data, "--api", r.b.api, "--pprof", "--ops", r.b.ops}, args...)...)
 	})
 	r.b.start()
 	r.b.waitFor("this replica is a standby")

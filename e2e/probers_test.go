@@ -15,7 +15,7 @@ import (
 func (p *cluster) addProber(name, zone string) *member {
 	token := p.token("prober")
 	m := p.member(name, "prober is up", func() *exec.Cmd {
-		return exec.Command(fairlead, "prober", "--name", name, "--zone", zone, "--data", p.data, "--control", p.api, "--ops", "127.0.0.1:0", "--token", token)
+		return exec.Command(fairlead, "prober", "--name", name, "--zone", zone, "--data", p.data, "--control", p.api, "--pprof", "--ops", "127.0.0.1:0", "--token", token)
 	})
 	m.start()
 	return m

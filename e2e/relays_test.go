@@ -16,7 +16,7 @@ import (
 
 func (f *smallCluster) startRelay(name, address string, args ...string) *process {
 	f.t.Helper()
-	p := f.start(append([]string{"relay", "--name", name, "--data", filepath.Join(f.data, "relays"), "--control", f.api, "--listen", address, "--ops", "127.0.0.1:0"}, args...)...)
+	p := f.start(append([]string{"relay", "--name", name, "--data", filepath.Join(f.data, "relays"), "--control", f.api, "--listen", address, "--pprof", "--ops", "127.0.0.1:0"}, args...)...)
 	p.waitFor("relay is up")
 	return p
 }

@@ -28,7 +28,7 @@ type Roles interface {
 type logFlags struct {
 	LogLevel  string `name:"log-level" enum:"debug,info,warn,error" default:"info" help:"Minimum log level: ${enum}."`
 	LogFormat string `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
-	Pprof     bool   `name:"pprof" help:"Serve /debug/pprof/ even if --ops is not a loopback address."`
+	Pprof     bool   `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
 }
 
 func (inv *invocation) processOptions(l logFlags) options.Process {
@@ -102,7 +102,7 @@ type upCmd struct {
 	Drain         time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
 	LogLevel      string        `name:"log-level" enum:"debug,info,warn,error" default:"warn" help:"Minimum log level: ${enum}. Default: ${default}."`
 	LogFormat     string        `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
-	Pprof         bool          `name:"pprof" help:"Serve /debug/pprof/ even if --ops is not a loopback address."`
+	Pprof         bool          `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
 }
 
 func (cmd *upCmd) Run(c *invocation) error {

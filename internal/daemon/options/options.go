@@ -26,7 +26,7 @@ type Process struct {
 	Version        string
 	LogLevel       string // debug, info, warn or error
 	LogFormat      string // text or json
-	Pprof          bool   // serve pprof even if the metrics address is not loopback
+	Pprof          bool   // serve pprof on the metrics address
 }
 
 // SecretKey selects the key that encrypts secrets in the store.

@@ -32,7 +32,7 @@ type Ops struct {
 
 	mu          sync.Mutex
 	checks      []*readinessCheck
-	publicPprof bool // serve pprof on non-loopback addresses too
+	profiling bool
 }
 
 // NewOps returns a health and metrics server that is not yet listening. log may be nil.
@@ -44,12 +44,12 @@ func NewOps(log *slog.Logger) *Ops {
 	return o
 }
 
-// EnableProfiling serves /debug/pprof/ on any address. By default it is served only on loopback,
-// because profiles are sensitive and expensive. Call it before Listen.
+// EnableProfiling serves /debug/pprof/. It is off by default, because profiles are sensitive and
+// expensive, and instances can reach loopback addresses. Call it before Listen.
 func (o *Ops) EnableProfiling() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.publicPprof = true
+	o.profiling = true
 }
 
 // Registry returns the registry served at /metrics.
@@ -89,7 +89,7 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 	mux.Handle("GET /metrics", promhttp.HandlerFor(o.registry, promhttp.HandlerOpts{Registry: o.registry}))
 	if servePprof {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-		mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
+// pprof.Cmdline is left out, because arguments can hold credentials.
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
@@ -97,12 +97,11 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 	return mux
 }
 
-// servesProfiles reports whether pprof is enabled for a listener on addr.
-func (o *Ops) servesProfiles(addr net.Addr) bool {
+// servesProfiles reports whether pprof is enabled.
+func (o *Ops) servesProfiles() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	tcp, ok := addr.(*net.TCPAddr)
-	return o.publicPprof || ok && tcp.IP.IsLoopback()
+return o.profiling
 }
 
 func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {
@@ -142,7 +141,7 @@ func (o *Ops) Listen(addr string) (net.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the health and metrics server: %w", err)
 	}
-	o.server.Handler = o.handler(o.servesProfiles(ln.Addr()))
+	o.server.Handler = o.handler(o.servesProfiles())
 	o.running.Go(func() {
 		if err := o.server.Serve(o.InstrumentListener(ln, "ops")); !errors.Is(err, http.ErrServerClosed) {
 			o.log.Error("the health and metrics server failed", "address", ln.Addr().String(), "error", err)

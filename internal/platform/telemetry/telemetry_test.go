@@ -166,13 +166,13 @@ func TestNewLogger_FormatAndLevel(t *testing.T) {
 	}
 }
 
-func TestProfiling_LoopbackOnlyByDefault(t *testing.T) {
+func TestProfiling_OffByDefault(t *testing.T) {
 	for _, c := range []struct {
 		listen  string
 		enabled bool
 		want    int
 	}{
-		{"127.0.0.1:0", false, 200},
+		{"127.0.0.1:0", false, 404},
 		{"[::]:0", false, 404},
 		{"0.0.0.0:0", false, 404},
 		{"0.0.0.0:0", true, 200},
@@ -190,7 +190,7 @@ func TestProfiling_LoopbackOnlyByDefault(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, path := range []string{"", "heap", "goroutine?debug=1", "cmdline"} {
+		for path, want := range map[string]int{"": c.want, "heap": c.want, "cmdline": 404} {
 			res, err := client.Get("http://" + net.JoinHostPort("localhost", port) + "/debug/pprof/" + path)
 			if err != nil {
 				t.Fatal(err)
@@ -198,7 +198,7 @@ func TestProfiling_LoopbackOnlyByDefault(t *testing.T) {
 			if err := res.Body.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if res.StatusCode != c.want {
+			if res.StatusCode != want {
 				t.Errorf("%+v: GET %q = %d", c, path, res.StatusCode)
 			}
 		}
