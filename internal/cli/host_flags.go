@@ -14,7 +14,7 @@ type instanceFlags struct {
 	Isolate     *bool      `name:"isolate" negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
 	UIDRange    idRange    `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate. Default: ${default}."`
 	InstanceDir string     `name:"instance-dir" placeholder:"DIR" help:"Directory for the source copies and secret files of services that run as other users. Only root may be able to write to it and its parents. Default: /var/lib/fairlead-instances."`
-	PortRange   idRange    `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. Default: ${default}."`
+	PortRange   idRange    `name:"port-range" placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time. Default: ${default}."`
 	Memory      memorySize `name:"allocatable-memory" placeholder:"SIZE" help:"Memory that instances may reserve in total, such as 14Gi. Default: all of the machine's memory."`
 	ImageCache  memorySize `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default. Default: ${default}."`
 

@@ -210,7 +210,7 @@ func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus) {
 			detail = strings.TrimPrefix(detail+"; "+i.GetExitStatus(), "; ")
 		}
 		rows = append(rows, []string{
-			i.GetId(), i.GetSlot(), strings.TrimSuffix(i.GetState()+","+i.GetSlotState(), ","), fmt.Sprint(i.GetPid()), fmt.Sprint(i.GetRestarts()),
+			i.GetId(), i.GetSlot(), strings.TrimSuffix(i.GetState()+","+i.GetSlotState(), ","), formatPID(int(i.GetPid())), fmt.Sprint(i.GetRestarts()),
 			i.GetHost() + "/" + i.GetZone(), i.GetEligibility(), detail,
 		})
 	}
@@ -223,4 +223,12 @@ func alertText(a *fairleadv1.Condition) string {
 		text += " (since " + formatTime(a.GetSince()) + ")"
 	}
 	return text
+}
+
+// formatPID never returns "0", which kill would take to mean its caller's process group.
+func formatPID(pid int) string {
+if pid == 0 {
+return "-"
+}
+return strconv.Itoa(pid)
 }

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -82,7 +83,25 @@ func (r *Registry) Claim(instance string) (int, error) {
 			return port, err
 		}
 	}
-	return 0, errcode.New(errcode.Exhausted, "", "cannot allocate a port for instance %s: ports %d-%d are all in use or recently released", instance, r.First, r.Last)
+	return 0, r.exhaustedError(instance)
+}
+
+// exhaustedError explains why no port is available, and when one will be.
+func (r *Registry) exhaustedError(instance string) error {
+	var waits []time.Duration
+	now := r.Now()
+	for port := r.First; port <= r.Last; port++ {
+		if e, err := r.readEntry(port); err == nil && e.Until.After(now) {
+			waits = append(waits, e.Until.Sub(now))
+		}
+	}
+	usage := fmt.Sprintf("%d in use", r.Last-r.First+1-len(waits))
+	if len(waits) > 0 {
+		usage += fmt.Sprintf(", %d held for %s after their last use (the next is free at %s)",
+			len(waits), r.ReuseDelay, now.Add(slices.Min(waits)).UTC().Format("15:04:05 MST"))
+	}
+	return errcode.New(errcode.Exhausted, "", "cannot allocate a port in %d-%d for instance %s: %s; "+
+		"widen the host's --port-range", r.First, r.Last, instance, usage)
 }
 
 func (r *Registry) tryClaim(port int, instanceID string) (bool, error) {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -82,8 +83,8 @@ func TestClaim_HonorsReuseDelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	now = exited.Add(10*time.Minute - time.Second)
-	if _, err := p.Claim("second"); err == nil {
-		t.Fatal("a port was claimed during its reuse delay")
+	if _, err := p.Claim("second"); err == nil || !strings.Contains(err.Error(), "0 in use, 1 held for 10m") {
+		t.Fatalf("Claim during the reuse delay = %v, want an error that explains it", err)
 	}
 	now = exited.Add(10 * time.Minute)
 	if _, err := p.Claim("second"); err != nil {
