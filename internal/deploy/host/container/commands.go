@@ -64,7 +64,7 @@ func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 	creator := hostCommand(spec.Ref, creatorName)
 	creator.Path, creator.Input, creator.Cgroups = thisProgram, input, spec.Cgroups
 	steps := []shim.Step{
-		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal},
+		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal, Init: true},
 	}
 	if b.Network.private() {
 		outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,

@@ -37,6 +37,7 @@ type bundle struct {
 	Runc         []string // the program and its global options
 	Spec         specs.Spec
 	Layers       []string // topmost first
+ImplicitDirs [][]string // by layer; see restoreImplicitDirs
 	User         string   // USER[:GROUP], to look up in the image
 	RunAsNonRoot bool
 	EmptyDirs    int
@@ -80,10 +81,10 @@ func runCreator() int {
 // create mounts the image and creates the container, which then waits for `runc start`. The mounts
 // disappear with the container, because they exist only in its namespace.
 func (b *bundle) create() error {
-	if err := cmp.Or(mountRoot(b.Layers, b.IDs), b.writeFiles()); err != nil {
+	if err := cmp.Or(mountRoot(b.Layers, b.IDs), b.restoreImplicitDirs(), b.writeFiles()); err != nil {
 		return err
 	}
-	if err := cmp.Or(b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
+	if err := cmp.Or(checkAccountFiles(), b.setUser(), findProgram(b.Spec.Process, b.Volumes), b.setSeccomp()); err != nil {
 		return err
 	}
 	for _, m := range b.Mounts {

@@ -3,6 +3,7 @@
 package container
 
 import (
+	"archive/tar"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -118,7 +119,7 @@ var httpd = []string{"httpd", "-f", "-p", "$(PORT)"}
 
 func TestDriver_Conformance(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
-	drivertest.Run(t, drivertest.Config{Driver: d, Template: tmpl, Server: httpd, EndsWithMainProcess: true})
+	drivertest.Run(t, drivertest.Config{Driver: d, Template: tmpl, Server: httpd})
 }
 
 func TestDriver_Settings(t *testing.T) {
@@ -129,6 +130,7 @@ func TestDriver_Settings(t *testing.T) {
 	file := imagetest.File
 	d, tmpl := newDriver(t, imagetest.Image(t, config,
 		append(imagetest.Busybox(t), file("deleted", ""), file("opaque/old", "")),
+		imagetest.Layer{file("tmp/x", ""), file("home/app/x", "")}, // no entries for the parents
 		imagetest.Layer{file(".wh.deleted", ""), file("opaque/new", ""), file("opaque/.wh..wh..opq", "")}))
 
 	t.Run("FromImage", func(t *testing.T) {
@@ -137,6 +139,7 @@ func TestDriver_Settings(t *testing.T) {
 		c.spec.Env["B"], c.spec.Mounts = "template", []driver.Mount{{Source: identity, Target: "/run/id"}}
 		c.start().await(c.listening)
 		c.check(`test "$A $B $PWD" = "image template /home/app"`, "touch own", "grep first /run/id/key",
+			"test -k /tmp", "grep $HOSTNAME /etc/hostname",
 			"test ! -e /deleted", `test "$(ls -A /opaque)" = new`, "grep $HOSTNAME /etc/hosts",
 			"grep -E 'CapEff:.0+$' /proc/1/status", "grep Seccomp:.2 /proc/1/status", "grep NoNewPrivs:.1 /proc/1/status")
 		if !d.IDs.SingleID() {
@@ -170,4 +173,33 @@ func TestDriver_Settings(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestDriver_StopSignal(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t), imagetest.Layer{
+		imagetest.File("app", `trap "sleep 0.1; exit 7" TERM; trap "exit 8" USR1; httpd -f -p $PORT & wait`),
+	}))
+	for name, tc := range map[string]struct {
+		script string
+		want   int
+	}{
+		"entrypoint with a handler": {`trap 'sleep 0.3; kill -USR1 $!; wait $!; exit $?' TERM; sh /app & wait`, 8},
+		"nested shells":             {`sh -c 'sh /app; exit $?'; exit $?`, 7},
+		"npm":                       {`echo -n npm start >/proc/1/comm; trap 'exit 1' TERM; sh /app & wait $!`, 7},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newContainer(t, d, tmpl, "sh", "-c", tc.script)
+			c.start().await(c.listening)
+			must(t, c.Terminate())
+			c.wantExit(tc.want, 0)
+		})
+	}
+}
+
+func TestDriver_RejectsPipeAsAccountFile(t *testing.T) {
+	pipe := imagetest.Entry{Header: tar.Header{Typeflag: tar.TypeFifo, Name: "etc/passwd"}}
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Layer{pipe, imagetest.File("app", "")}))
+	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, "/app").spec); !errors.Is(err, errcode.Invalid) {
+		t.Errorf("Start = %v, want Invalid", err)
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -44,16 +43,7 @@ func (inst *instance) Terminate() error {
 
 // expectsSignal reports whether a process may catch, block, ignore or be waiting for sig.
 func expectsSignal(pid int, sig syscall.Signal) bool {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	for line := range strings.Lines(string(status)) {
-		if name, value, _ := strings.Cut(line, ":"); name == "SigCgt" || name == "SigBlk" || name == "SigIgn" {
-			if mask, err := strconv.ParseUint(strings.TrimSpace(value), 16, 64); err != nil || mask&(1<<(sig-1)) != 0 {
-				return true
-			}
-		}
-	}
-	waitingIn, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", pid)) // sigwait unblocks its signals
-	return err != nil || strings.Contains(string(waitingIn), "sigtimedwait")
+	return shim.HandlesSignal(pid, sig) || shim.IgnoresSignal(pid, sig)
 }
 
 func (inst *instance) Wait(ctx context.Context) (driver.Exit, error) {
@@ -79,6 +69,9 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
 		return driver.SocketState{Listening: true}
 	}
+if diagnose && !state.Listening && inst.bundle.Network.private() {
+state.Detail = cmp.Or(inst.bundle.Network.diagnose(inst.NamespaceListeners()), state.Detail)
+}
 	return state
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -53,6 +54,18 @@ func (n network) address() netip.AddrPort {
 	return netip.AddrPortFrom(netip.MustParseAddr(containerIP), uint16(n.Port))
 }
 
+// diagnose explains why the listeners in a private network are unreachable, or returns "".
+func (n network) diagnose(listeners []netip.AddrPort) string {
+	i := slices.IndexFunc(listeners, func(a netip.AddrPort) bool { return int(a.Port()) == n.Port })
+	switch {
+	case i >= 0 && listeners[i].Addr().IsLoopback():
+		return fmt.Sprintf("listens on %s only; bind to 0.0.0.0", listeners[i])
+	case i < 0 && len(listeners) > 0:
+		return fmt.Sprintf("listens on %s, not on port %d; deploy with --port %d", listeners[0], n.Port, listeners[0].Port())
+	}
+	return ""
+}
+
 // check returns an error if this host cannot provide the network.
 func (n network) check() error {
 	if !n.private() {
@@ -81,7 +94,7 @@ func (n network) rewriteEnv(env map[string]string) {
 	}
 }
 
-// files returns the container's hosts and resolv.conf files, based on the host's own.
+// files returns the container's hostname, hosts and resolv.conf files, based on the host's own.
 func (n network) files(hostname string) map[string]string {
 	hosts, _ := os.ReadFile("/etc/hosts")            // optional
 	resolvConf, _ := os.ReadFile("/etc/resolv.conf") // optional
@@ -90,6 +103,7 @@ func (n network) files(hostname string) map[string]string {
 		self, host, resolver = containerIP, hostLoopbackIP, "nameserver "+nameServerIP+"\n"+resolver
 	}
 	return map[string]string{
+		fileHostname:   hostname + "\n",
 		fileResolvConf: resolver,
 		fileHosts:      fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n%s", self, hostname, host, hostAlias, hosts),
 	}

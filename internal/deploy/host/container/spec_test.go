@@ -1,6 +1,7 @@
 package container
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -38,6 +39,15 @@ func TestChooseNetwork(t *testing.T) {
 		}
 		if got := chooseNetwork(service.Container{Port: tc.declared}, config); got.Port != tc.want {
 			t.Errorf("%+v: got port %d", tc, got.Port)
+		}
+	}
+}
+
+func TestNetwork_Diagnose(t *testing.T) {
+	for listener, want := range map[string]string{"0.0.0.0:80": "--port 80", "127.0.0.1:81": "bind to 0.0.0.0"} {
+		got := network{Port: 81}.diagnose([]netip.AddrPort{netip.MustParseAddrPort(listener)})
+		if !strings.HasSuffix(got, want) {
+			t.Errorf("diagnose(%s) = %q, want the advice %q", listener, got, want)
 		}
 	}
 }

@@ -34,7 +34,7 @@ type Instance interface {
 	// Wait blocks until all of the instance's processes have exited. It must be called exactly once.
 	// It fails only if ctx is done first, which leaves the instance running for a later Adopt.
 	Wait(ctx context.Context) (Exit, error)
-	// Terminate sends SIGTERM to the main process's group. The instance is killed if the group outlasts
+	// Terminate signals the application, even behind a shell. The instance is killed if it outlasts
 	// the template's grace period, even if the host is down by then. Further calls have no effect.
 	Terminate() error
 	// Kill sends SIGKILL to all of the instance's processes.

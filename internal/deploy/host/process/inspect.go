@@ -37,14 +37,29 @@ func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.Soc
 	}
 	s := driver.SocketState{Listening: true}
 	pid, _ := strconv.Atoi(strings.Split(inst.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
-	if p, err := Stat(pid); err != nil || p.State != 'T' && p.State != 't' {
+serving := append([]int{pid}, inst.status.Helpers...)
+if i := slices.IndexFunc(serving, isSuspended); i < 0 {
 		inst.suspendedChecks = 0
 	} else if inst.suspendedChecks++; inst.suspendedChecks > 1 { // profilers stop a process briefly
 		s.Suspended = true
 		s.Detail = fmt.Sprintf("process %d is stopped (SIGSTOP or a debugger) and cannot serve "+
-			"connections; resume it with kill -CONT %[1]d", pid)
+			"connections; resume it with kill -CONT %[1]d", serving[i])
 	}
 	return s
+}
+
+func isSuspended(pid int) bool {
+p, err := Stat(pid)
+return err == nil && (p.State == 'T' || p.State == 't')
+}
+
+// NamespaceListeners returns the addresses of all listeners in the workload's network namespace.
+func (inst *Instance) NamespaceListeners() (addrs []netip.AddrPort) {
+listeners, _ := readListeners(inst.PID()) // fails once the process has exited
+for _, l := range listeners {
+addrs = append(addrs, l.addr)
+}
+return addrs
 }
 
 // HasHiddenSocket reports whether something listens on addr while the workload has a process whose
@@ -56,11 +71,8 @@ func (inst *Instance) HasHiddenSocket(addr netip.AddrPort) bool {
 	}) {
 		return false
 	}
-	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
-	return slices.ContainsFunc(listeners, func(l listener) bool {
-		r, _ := matchListeners([]netip.AddrPort{l.addr}, addr)
-		return r != unreachable
-	})
+r, _ := matchListeners(inst.NamespaceListeners(), addr)
+return r != unreachable
 }
 
 // socketMatch is an instance's listening socket, or an optional explanation of why it has none.

@@ -39,6 +39,7 @@ type shim struct {
 	exitFile *os.File
 
 	stopSignal   syscall.Signal
+mainIsInit bool
 	mainExited   <-chan syscall.WaitStatus
 	helperFailed chan string // receives a description
 	stops        chan Op     // OpTerminate or OpKill
@@ -120,8 +121,7 @@ func (s *shim) awaitExit() (exit Exit) {
 				kill()
 			} else if graceEnd == nil {
 				graceEnd = time.After(s.spec.GracePeriod)
-				s.children.signalGroup(pid, s.stopSignal)
-				s.children.signalGroup(pid, syscall.SIGCONT)
+				s.sendStopSignal()
 			}
 		case <-graceEnd:
 			exit.GraceExpired = groupExists(pid)

@@ -34,7 +34,7 @@ func (s *shim) start() error {
 		switch step.Role {
 		case Main:
 			s.status.PID, s.status.Main, s.mainExited = pid, step.Command, exited
-			s.stopSignal = cmp.Or(step.StopSignal, syscall.SIGTERM)
+			s.stopSignal, s.mainIsInit = cmp.Or(step.StopSignal, syscall.SIGTERM), step.Init
 		case Helper:
 			s.status.Helpers = append(s.status.Helpers, pid)
 			go func() {

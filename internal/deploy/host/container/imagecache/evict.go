@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"os"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -25,18 +26,18 @@ func (c *Cache) protect(rec *record) (release func()) {
 	}
 }
 
-// Trim deletes the least recently used images until the cache is within its limit, or until only
-// images in use remain.
+// Trim deletes the least recently used images until the cache is within its limit and the disk
+// has enough free space, or until only images in use remain.
 func (c *Cache) Trim() { c.trimTo(c.cfg.MaxBytes) }
 
 // trimTo is [Cache.Trim] with the given limit in bytes. It returns the number of images deleted.
 func (c *Cache) trimTo(limit int64) int {
 	inUse := c.cfg.InUse()
 	c.mu.Lock()
-	e := eviction{cache: c, references: map[string]int{}, sizes: map[string]int64{}}
+	e := c.newEviction()
 	err := e.load(inUse)
 	if err == nil {
-		err = e.run(limit)
+		err = e.run(min(limit, e.total-c.shortfall()))
 		c.metrics.bytes.Set(float64(e.total))
 	}
 	c.mu.Unlock()
@@ -51,6 +52,15 @@ func (c *Cache) trimTo(limit int64) int {
 	}
 	c.metrics.evictions.Add(float64(e.evicted))
 	return e.evicted
+}
+
+// shortfall returns the number of bytes to delete so that [Config.MinFreeBytes] are free.
+func (c *Cache) shortfall() int64 {
+	var disk syscall.Statfs_t
+	if syscall.Statfs(c.cfg.Dir, &disk) != nil {
+		return 0
+	}
+	return max(0, c.cfg.MinFreeBytes-int64(disk.Bavail)*disk.Bsize)
 }
 
 // eviction is one pass over the cache. The cache's lock is held while its methods run.
@@ -68,6 +78,10 @@ type unusedImage struct {
 	digest   string
 	layers   []string
 	lastUsed time.Time
+}
+
+func (c *Cache) newEviction() *eviction {
+	return &eviction{cache: c, references: map[string]int{}, sizes: map[string]int64{}}
 }
 
 func (e *eviction) load(inUse map[string]bool) error {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -65,11 +66,14 @@ func (c *Cache) download(ref service.Container, credentials CredentialsFunc) err
 		}
 	}
 	defer c.protect(rec)()
+	// Share downloads only within one registry and account, so that a failing one affects no other.
+	registry, _, _ := strings.Cut(ref.Image, "/")
+	source := registry + " " + ref.PullSecret + " "
 	var group errgroup.Group
 	group.SetLimit(parallelLayers)
 	for i, digest := range rec.Layers {
 		group.Go(func() error {
-			_, err, _ := c.layerPulls.Do(digest, func() (any, error) { return nil, c.addLayer(digest, layers[i], abort) })
+			_, err, _ := c.layerPulls.Do(source+digest, func() (any, error) { return nil, c.addLayer(digest, layers[i], abort) })
 			if err != nil {
 				return fmt.Errorf("layer %.19s: %w", digest, cmp.Or(context.Cause(ctx), err))
 			}
@@ -127,6 +131,16 @@ func (c *Cache) addLayer(digest string, layer v1.Layer, abort func()) error {
 	}
 	if err := cmp.Or(writeJSON(filepath.Join(tmp, layerMeta), info), c.syncFS(tmp)); err != nil {
 		return err
+	}
+	return c.installLayer(digest, tmp)
+}
+
+// installLayer moves a complete layer into place, unless another download has done so.
+func (c *Cache) installLayer(digest, tmp string) error {
+	c.installing.Lock()
+	defer c.installing.Unlock()
+	if _, err := c.layerInfo(digest); err == nil {
+		return nil
 	}
 	c.discard(c.path(dirLayers, digest)) // exists only if it is damaged
 	return cmp.Or(os.Rename(tmp, c.path(dirLayers, digest)), fsutil.SyncDir(c.path(dirLayers)))

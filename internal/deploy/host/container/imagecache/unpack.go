@@ -5,9 +5,11 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"github.com/opencontainers/umoci/oci/layer"
@@ -33,6 +35,8 @@ type layerInfo struct {
 	Bytes int64 `json:"bytes"`
 	// Opaque is true if the layer hides all layers below it, which overlayfs cannot represent.
 	Opaque bool `json:"opaque,omitempty"`
+	// ImplicitDirs is described at [Image.ImplicitDirs].
+	ImplicitDirs []string `json:"implicit_dirs,omitempty"`
 }
 
 var unpack = userns.Func[unpackRequest, layerInfo]{Name: "fairlead-unpack", Body: unpackLayer}
@@ -51,10 +55,12 @@ func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err erro
 	root := "/" + filepath.Base(req.Dir)
 	format := layer.OverlayfsRootfs{UserXattr: req.UserXattr}
 	extractor := layer.NewTarExtractor(&layer.UnpackOptions{OnDiskFormat: format})
+	dirs := dirSet{}
 	for entries := tar.NewReader(archive); ; {
 		hdr, err := entries.Next()
 		switch {
 		case errors.Is(err, io.EOF):
+			info.ImplicitDirs = dirs.implicit()
 			_, err = io.Copy(io.Discard, archive) // the sender verifies the digest at the end of the stream
 			return info, err
 		case err != nil:
@@ -69,9 +75,38 @@ func unpackLayer(req unpackRequest, archive io.Reader) (info layerInfo, err erro
 		info.Bytes += (hdr.Size/blockSize + 1) * blockSize
 		info.Opaque = info.Opaque || path.Join("/", hdr.Name) == "/"+opaqueWhiteout
 		if err := extractor.UnpackEntry(root, hdr, entries); err != nil {
-			return info, errcode.New(errcode.Invalid, "", "cannot extract %q: %w", hdr.Name, err)
+			return info, extractError(hdr, err)
 		}
+		dirs.add(hdr)
 	}
+}
+
+func extractError(hdr *tar.Header, err error) error {
+	if hdr.Typeflag == tar.TypeLink && errors.Is(err, os.ErrNotExist) {
+		return errcode.New(errcode.Invalid, "", "%q is a hard link to %q, which is not in the same layer; "+
+			"rebuild the image with a copy or a symbolic link", hdr.Name, hdr.Linkname)
+	}
+	return errcode.New(errcode.Invalid, "", "cannot extract %q: %w", hdr.Name, err)
+}
+
+// dirSet records, for each directory in an archive, whether it has an entry of its own.
+type dirSet map[string]bool
+
+func (s dirSet) add(hdr *tar.Header) {
+	name := path.Join("/", hdr.Name)
+	if hdr.Typeflag == tar.TypeDir {
+		s[name] = true
+	}
+	for dir := path.Dir(name); dir != "/"; dir = path.Dir(dir) {
+		if _, seen := s[dir]; seen {
+			return
+		}
+		s[dir] = false
+	}
+}
+
+func (s dirSet) implicit() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s)), func(dir string) bool { return s[dir] })
 }
 
 // escapes reports whether an entry's name, or the file that it hides, is outside the layer.

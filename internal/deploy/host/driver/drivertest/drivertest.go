@@ -34,9 +34,6 @@ type Config struct {
 	Template service.Template
 	// Server is a command that listens on $(PORT).
 	Server []string
-	// EndsWithMainProcess is set if the kernel kills all of an instance's processes when the main one
-	// exits, as in a PID namespace.
-	EndsWithMainProcess bool
 }
 
 // Run runs the suite.
@@ -98,9 +95,6 @@ func testSecretsAndMounts(f *fixture) {
 
 func testTerminateReachesWrappedProcess(f *fixture) {
 	script := `sh -c 'trap "sleep 0.1; echo finished; exit" TERM; ` + idle + `'; true`
-	if f.cfg.EndsWithMainProcess {
-		script = "trap true TERM; " + script
-	}
 	f.run(script)
 	f.must(cmp.Or(f.Terminate(), f.Terminate()))
 	if exit := f.wait(); exit.GraceExpired || !slices.Contains(f.lines(), "finished") {
