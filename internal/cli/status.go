@@ -227,8 +227,8 @@ func alertText(a *fairleadv1.Condition) string {
 
 // formatPID never returns "0", which kill would take to mean its caller's process group.
 func formatPID(pid int) string {
-if pid == 0 {
-return "-"
-}
-return strconv.Itoa(pid)
+	if pid == 0 {
+		return "-"
+	}
+	return strconv.Itoa(pid)
 }

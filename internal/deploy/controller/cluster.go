@@ -27,7 +27,7 @@ type cluster struct {
 
 	termStart time.Time           // when this replica became the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
-kills killCounters
+	kills     killCounters
 }
 
 // clusterState returns the current runtime state of the cluster.

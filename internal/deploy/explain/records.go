@@ -127,7 +127,7 @@ func (e *explainer) stepActivity(step string) string {
 		return "waiting because " + err.Error()
 	}
 	const acks, ready = "waiting for gateways to apply the route change", "waiting for instances to become ready"
-	return map[string]string{"install": "preparing the program on hosts", "ready": ready, "routes": acks, "publish": acks}[step]
+	return map[string]string{"install": "fetching the program or image on hosts", "ready": ready, "routes": acks, "publish": acks}[step]
 }
 
 func describeSagaState(r saga.Record) alert.Alert {

@@ -18,7 +18,7 @@ func (h *Host) newContainerDriver() (*container.Driver, error) {
 	ids := userns.Detect()
 	images := imagecache.Open(h.ctx, imagecache.Config{
 		Dir: h.dir.Path(dirImages), MaxBytes: h.cfg.Images.CacheBytes, Registry: h.cfg.Images.Registry, IDs: ids, Log: h.log,
-MinFreeBytes: 4 * minFreeBytes, // evict before the host has to refuse instances
+		MinFreeBytes: 4 * minFreeBytes, // evict before the host has to refuse instances
 		InUse: func() map[string]bool {
 			_, templates := h.supervisor.resourcesInUse()
 			return digestsOf(templates)

@@ -5,6 +5,7 @@ package image
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -65,7 +66,7 @@ func (c Client) Open(ctx context.Context, reference string, creds Credentials) (
 	if desc.MediaType.IsIndex() {
 		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest))
 		if err != nil || !slices.ContainsFunc(index.Manifests, func(d v1.Descriptor) bool { return runsHere(d.Platform) }) {
-			return nil, wrongPlatform()
+			return nil, wrongPlatform("other platforms")
 		}
 	}
 	img, err := desc.Image()
@@ -80,7 +81,7 @@ func (c Client) Open(ctx context.Context, reference string, creds Credentials) (
 		return nil, classify(err)
 	}
 	if !runsHere(config.Platform()) {
-		return nil, wrongPlatform()
+		return nil, wrongPlatform(config.Platform().String())
 	}
 	return img, nil
 }
@@ -89,8 +90,8 @@ var localPlatform = v1.Platform{OS: "linux", Architecture: runtime.GOARCH}
 
 func runsHere(p *v1.Platform) bool { return p == nil || p.Satisfies(localPlatform) }
 
-func wrongPlatform() error {
-	err := errcode.New(errcode.Invalid, "", "it was not built for this host's platform, %s", localPlatform)
+func wrongPlatform(builtFor string) error {
+	err := errcode.New(errcode.Invalid, "", "it was built for %s, but this host is %s", builtFor, localPlatform)
 	err.Reason = ReasonWrongPlatform
 	return err
 }
@@ -150,11 +151,19 @@ func classify(err error) error {
 		return &errcode.Error{
 			Code: errcode.Invalid, Reason: ReasonAccessDenied,
 			Message: "the registry denied access: the credentials are missing or wrong, or the image does not exist",
-			Hint:    "store credentials with `fairlead secret set-registry NAME`, then deploy with --pull-secret NAME",
+			Hint: "--pull-secret must name a secret with this registry's address and a valid password; " +
+				"create or correct it with `fairlead secret set-registry NAME`",
 		}
 	}
-	return &errcode.Error{
-		Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(),
-		Hint: "check the registry's address; if it has no TLS, start the control plane and hosts with --insecure-registry",
+	return &errcode.Error{Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(), Hint: unreachableHint(err)}
+}
+
+func unreachableHint(err error) string {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return "the registry's certificate must match its name, and its CA must be in the system's trust store"
 	}
+	if errors.Is(err, http.ErrSchemeMismatch) || errors.Is(err, errPlainHTTP) {
+		return "if the registry has no TLS, start the control plane and hosts with --insecure-registry"
+	}
+	return "check the registry's address, and that it is running"
 }

@@ -16,8 +16,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	health "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -164,6 +166,9 @@ func (t *Target) checkGRPC(ctx context.Context, conn net.Conn, c fleet.NetworkCh
 	}
 	defer client.Close()
 	resp, err := health.NewHealthClient(client).Check(ctx, &health.HealthCheckRequest{Service: c.GRPCService})
+	if status.Code(err) == codes.NotFound {
+		return fmt.Errorf("the gRPC health server does not know the service %q", c.GRPCService)
+	}
 	if err != nil {
 		return cmp.Or(ctx.Err(), err)
 	}

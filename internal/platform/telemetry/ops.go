@@ -30,8 +30,8 @@ type Ops struct {
 	acceptErrors *prometheus.CounterVec
 	running      sync.WaitGroup
 
-	mu          sync.Mutex
-	checks      []*readinessCheck
+	mu        sync.Mutex
+	checks    []*readinessCheck
 	profiling bool
 }
 
@@ -89,7 +89,7 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 	mux.Handle("GET /metrics", promhttp.HandlerFor(o.registry, promhttp.HandlerOpts{Registry: o.registry}))
 	if servePprof {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-// pprof.Cmdline is left out, because arguments can hold credentials.
+		// pprof.Cmdline is left out, because arguments can hold credentials.
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
@@ -101,7 +101,7 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 func (o *Ops) servesProfiles() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-return o.profiling
+	return o.profiling
 }
 
 func (o *Ops) readyz(w http.ResponseWriter, _ *http.Request) {

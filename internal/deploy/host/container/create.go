@@ -36,9 +36,9 @@ type bundle struct {
 	ID           string
 	Runc         []string // the program and its global options
 	Spec         specs.Spec
-	Layers       []string // topmost first
-ImplicitDirs [][]string // by layer; see restoreImplicitDirs
-	User         string   // USER[:GROUP], to look up in the image
+	Layers       []string   // topmost first
+	ImplicitDirs [][]string // by layer; see restoreImplicitDirs
+	User         string     // USER[:GROUP], to look up in the image
 	RunAsNonRoot bool
 	EmptyDirs    int
 	Mounts       []driver.Mount

@@ -34,7 +34,7 @@ const (
 	dirWork        = "work"  // used by overlayfs
 	dirRunc        = "runc"
 	fileError      = "error.json"
-fileHostname = "hostname"
+	fileHostname   = "hostname"
 	fileHosts      = "hosts"
 	filePID        = "pid"
 	fileProcess    = "process.json" // the main process's settings, without arguments and environment
@@ -124,7 +124,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 	return bundle{
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Network: net,
 		Layers: img.Layers, ImplicitDirs: img.ImplicitDirs,
- EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
+		EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
 		Volumes: c.Volumes, VolumeDirs: d.Volumes,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
 		StopSignal: stopSignal(img.Config.StopSignal),

@@ -69,9 +69,9 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
 		return driver.SocketState{Listening: true}
 	}
-if diagnose && !state.Listening && inst.bundle.Network.private() {
-state.Detail = cmp.Or(inst.bundle.Network.diagnose(inst.NamespaceListeners()), state.Detail)
-}
+	if diagnose && !state.Listening && inst.bundle.Network.private() {
+		state.Detail = cmp.Or(inst.bundle.Network.diagnose(inst.NamespaceListeners()), state.Detail)
+	}
 	return state
 }
 

@@ -65,16 +65,16 @@ func statFile(name string) (hostPath string, info os.FileInfo) {
 
 // checkAccountFiles rejects an image whose account files would block runc when it reads them.
 func checkAccountFiles() error {
-for _, name := range []string{"/etc/passwd", "/etc/group"} {
-hostPath, err := securejoin.SecureJoin(dirRoot, name)
-if err != nil {
-return errcode.New(errcode.Invalid, "", "cannot resolve %s in the image: %w", name, err)
-}
-if info, err := os.Stat(hostPath); err == nil && !info.Mode().IsRegular() {
-return errcode.New(errcode.Invalid, "", "%s in the image is not a regular file", name)
-}
-}
-return nil
+	for _, name := range []string{"/etc/passwd", "/etc/group"} {
+		hostPath, err := securejoin.SecureJoin(dirRoot, name)
+		if err != nil {
+			return errcode.New(errcode.Invalid, "", "cannot resolve %s in the image: %w", name, err)
+		}
+		if info, err := os.Stat(hostPath); err == nil && !info.Mode().IsRegular() {
+			return errcode.New(errcode.Invalid, "", "%s in the image is not a regular file", name)
+		}
+	}
+	return nil
 }
 
 // lookupUser resolves USER[:GROUP] in the mounted image. An empty name means root.

@@ -146,13 +146,13 @@ func mounts(spec driver.Spec, canMountSysfs bool) []specs.Mount {
 		mount("devpts", "devpts", "/dev/pts", "noexec newinstance ptmxmode=0666 mode=0620"),
 		mount("tmpfs", "shm", "/dev/shm", "nodev noexec mode=1777 size=64m"),
 		mount("mqueue", "mqueue", "/dev/mqueue", "nodev noexec"),
-}
-access := "rw"
-if spec.Template.Container.ReadOnlyRoot {
-access = "ro"
-}
-for _, name := range []string{fileHostname, fileHosts, fileResolvConf} {
-all = append(all, mount("bind", name, "/etc/"+name, "rbind nodev noexec "+access))
+	}
+	access := "rw"
+	if spec.Template.Container.ReadOnlyRoot {
+		access = "ro"
+	}
+	for _, name := range []string{fileHostname, fileHosts, fileResolvConf} {
+		all = append(all, mount("bind", name, "/etc/"+name, "rbind nodev noexec "+access))
 	}
 	for i, target := range spec.Template.Container.EmptyDirs {
 		all = append(all, mount("bind", emptyDirName(i), target, "rbind nodev"))

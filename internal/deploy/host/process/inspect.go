@@ -37,8 +37,8 @@ func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.Soc
 	}
 	s := driver.SocketState{Listening: true}
 	pid, _ := strconv.Atoi(strings.Split(inst.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
-serving := append([]int{pid}, inst.status.Helpers...)
-if i := slices.IndexFunc(serving, isSuspended); i < 0 {
+	serving := append([]int{pid}, inst.status.Helpers...)
+	if i := slices.IndexFunc(serving, isSuspended); i < 0 {
 		inst.suspendedChecks = 0
 	} else if inst.suspendedChecks++; inst.suspendedChecks > 1 { // profilers stop a process briefly
 		s.Suspended = true
@@ -49,17 +49,17 @@ if i := slices.IndexFunc(serving, isSuspended); i < 0 {
 }
 
 func isSuspended(pid int) bool {
-p, err := Stat(pid)
-return err == nil && (p.State == 'T' || p.State == 't')
+	p, err := Stat(pid)
+	return err == nil && (p.State == 'T' || p.State == 't')
 }
 
 // NamespaceListeners returns the addresses of all listeners in the workload's network namespace.
 func (inst *Instance) NamespaceListeners() (addrs []netip.AddrPort) {
-listeners, _ := readListeners(inst.PID()) // fails once the process has exited
-for _, l := range listeners {
-addrs = append(addrs, l.addr)
-}
-return addrs
+	listeners, _ := readListeners(inst.PID()) // fails once the process has exited
+	for _, l := range listeners {
+		addrs = append(addrs, l.addr)
+	}
+	return addrs
 }
 
 // HasHiddenSocket reports whether something listens on addr while the workload has a process whose
@@ -71,8 +71,8 @@ func (inst *Instance) HasHiddenSocket(addr netip.AddrPort) bool {
 	}) {
 		return false
 	}
-r, _ := matchListeners(inst.NamespaceListeners(), addr)
-return r != unreachable
+	r, _ := matchListeners(inst.NamespaceListeners(), addr)
+	return r != unreachable
 }
 
 // socketMatch is an instance's listening socket, or an optional explanation of why it has none.

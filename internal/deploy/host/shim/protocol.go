@@ -72,9 +72,9 @@ type Step struct {
 	OutputPath string
 	// StopSignal replaces SIGTERM for the [Main] step, if set.
 	StopSignal syscall.Signal
-// Init means that the [Main] process is the first in a PID namespace. The stop signal then goes
-// to the outermost processes that handle it, instead of to the process group.
-Init bool
+	// Init means that the [Main] process is the first in a PID namespace. The stop signal then goes
+	// to the outermost processes that handle it, instead of to the process group.
+	Init bool
 }
 
 // Op is the operation of a [Request].

@@ -39,7 +39,7 @@ type shim struct {
 	exitFile *os.File
 
 	stopSignal   syscall.Signal
-mainIsInit bool
+	mainIsInit   bool
 	mainExited   <-chan syscall.WaitStatus
 	helperFailed chan string // receives a description
 	stops        chan Op     // OpTerminate or OpKill

@@ -32,7 +32,7 @@ func IsReleaseFailure(code saga.Code) bool {
 func FailedReleaseHint(service string, code saga.Code) string {
 	check := "`fairlead logs " + service + "`"
 	if code == FailureCannotStart { // nothing ran, so there are no logs
-		check = "the command, directory and user"
+		check = "the image or command, directory and user"
 	}
 	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)

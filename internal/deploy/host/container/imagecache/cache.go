@@ -47,10 +47,10 @@ type Config struct {
 	Dir string
 	// MaxBytes is the size above which unused images are deleted. Zero means [DefaultMaxBytes].
 	MaxBytes int64
-// MinFreeBytes is the free disk space below which unused images are deleted.
-MinFreeBytes int64
-	Registry image.Client
-	IDs      userns.Mapping
+	// MinFreeBytes is the free disk space below which unused images are deleted.
+	MinFreeBytes int64
+	Registry     image.Client
+	IDs          userns.Mapping
 	// InUse returns the digests of the images that must not be deleted.
 	InUse func() map[string]bool
 	Log   *slog.Logger
@@ -63,7 +63,7 @@ type Cache struct {
 	metrics    metrics
 	imagePulls singleflight.Group
 	layerPulls singleflight.Group
-installing sync.Mutex // held while a layer gets its final name
+	installing sync.Mutex // held while a layer gets its final name
 	syncFS     func(dir string) error
 
 	// mu makes eviction atomic with respect to lookups and to the start of a download.
@@ -76,9 +76,9 @@ type Image struct {
 	Config v1.Config
 	// Layers lists the directories to merge, topmost first.
 	Layers []string
-// ImplicitDirs lists, for each of Layers, the directories for which its archive has contents but
-// no entry. Each list is sorted.
-ImplicitDirs [][]string
+	// ImplicitDirs lists, for each of Layers, the directories for which its archive has contents but
+	// no entry. Each list is sorted.
+	ImplicitDirs [][]string
 }
 
 // record is the stored form of an image.
@@ -95,9 +95,9 @@ func Open(ctx context.Context, cfg Config) *Cache {
 	for _, entry := range leftovers {
 		c.discard(c.path(dirTemp, entry.Name()))
 	}
-if e := c.newEviction(); e.load(nil) == nil {
-c.metrics.bytes.Set(float64(e.total))
-}
+	if e := c.newEviction(); e.load(nil) == nil {
+		c.metrics.bytes.Set(float64(e.total))
+	}
 	return c
 }
 
@@ -147,7 +147,7 @@ func (c *Cache) lookup(digest string) (Image, error) {
 		// overlayfs rejects a repeated layer, and only its topmost occurrence has an effect.
 		if dir := c.path(dirLayers, layer, layerFS); !slices.Contains(img.Layers, dir) {
 			img.Layers = append(img.Layers, dir)
-img.ImplicitDirs = append(img.ImplicitDirs, info.ImplicitDirs)
+			img.ImplicitDirs = append(img.ImplicitDirs, info.ImplicitDirs)
 		}
 		if info.Opaque {
 			break

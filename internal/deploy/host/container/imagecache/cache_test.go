@@ -133,12 +133,12 @@ func TestGet_SlowDownloadOutlivesCallerAndBlocksNothing(t *testing.T) {
 		t.Errorf("canceled Get = %v, want Timeout", err)
 	}
 	f.get(f.push(fileLayer("other")), nil)
-mirrored := slow
-mirrored.Image = f.registry.Address + "/app:1"
+	mirrored := slow
+	mirrored.Image = f.registry.Address + "/app:1"
 	f.trimTo(0)
-f.get(mirrored, nil)
+	f.get(mirrored, nil)
 	resume <- struct{}{}
-_, _, _ = f.imagePulls.Do(pullKey(slow), func() (any, error) { return nil, nil }) // awaits the pull
+	_, _, _ = f.imagePulls.Do(pullKey(slow), func() (any, error) { return nil, nil }) // awaits the pull
 	f.get(slow, nil)
 }
 
@@ -216,12 +216,12 @@ func TestTrim_DeletesLeastRecentlyUsedImages(t *testing.T) {
 }
 
 func TestTrim_FreesDiskSpaceBelowSizeLimit(t *testing.T) {
-f := newFixture(t)
-f.inUse[f.getLongAgo(f.push(fileLayer("running")), time.Hour).Digest] = true
-f.getLongAgo(f.push(fileLayer("unused")), time.Hour)
-f.Trim()
-f.wantEntries(f.path(dirLayers), 2)
-f.cfg.MinFreeBytes = 1 << 60
-f.Trim()
-f.wantEntries(f.path(dirLayers), 1)
+	f := newFixture(t)
+	f.inUse[f.getLongAgo(f.push(fileLayer("running")), time.Hour).Digest] = true
+	f.getLongAgo(f.push(fileLayer("unused")), time.Hour)
+	f.Trim()
+	f.wantEntries(f.path(dirLayers), 2)
+	f.cfg.MinFreeBytes = 1 << 60
+	f.Trim()
+	f.wantEntries(f.path(dirLayers), 1)
 }
