@@ -44,8 +44,8 @@ warning        capacity for 30 of 200 concurrent requests is reserved for gatewa
 last change    scale, attempt 1: done
 
 INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  VERDICT  DETAIL
-i1        shop-00001.0  unreachable   0    0         h1/a                live 40s ago, when host h1 was last seen
-i2        shop-00001.1  live,leaving  0    0         h2/a                
+i1        shop-00001.0  unreachable   -    0         h1/a                live 40s ago, when host h1 was last seen
+i2        shop-00001.1  live,leaving  -    0         h2/a                
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("-want +got\n%s", diff)
