@@ -5568,7 +5568,7 @@ var File_fairlead_v1_operator_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x1afairlead/v1/operator.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
 	"\tCondition\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12=\n" +
 	"\adetails\x18\x02 \x03(\v2#.fairlead.v1.Condition.DetailsEntryR\adetails\x120\n" +
@@ -6347,7 +6347,6 @@ func file_fairlead_v1_operator_proto_init() {
 	if File_fairlead_v1_operator_proto != nil {
 		return
 	}
-	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_operator_proto_msgTypes[58].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
