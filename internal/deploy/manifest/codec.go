@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +31,11 @@ func foreignFieldsOf(t reflect.Type) foreignFields {
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
+
+func hasKey(n *yaml.Node, key string) bool {
+	var values map[string]yaml.Node
+	return n.Decode(&values) == nil && values[key].Kind != 0
+}
 
 func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
 
@@ -146,8 +152,14 @@ func usualParent(name string) string {
 	return ""
 }
 
+// quotedNumber matches the text that is accepted for a number, as it is by Cloud Run's API.
+var quotedNumber = regexp.MustCompile(`^(0|[1-9][0-9]{0,8})$`)
+
 // decodeScalar stores n in v, and reports whether it is valid. Any scalar is accepted as text.
 func decodeScalar(n *yaml.Node, v reflect.Value) bool {
+	if k := v.Kind(); (k == reflect.Int || k == reflect.Float64) && quotedNumber.MatchString(n.Value) {
+		n = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!int", Value: n.Value}
+	}
 	if n.Decode(v.Addr().Interface()) != nil {
 		return false
 	}

@@ -3,6 +3,7 @@ package manifest
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -60,14 +61,26 @@ func convert(r *report, doc serviceDocument) Service {
 	c.extensions()
 	c.security()
 	c.traffic()
-	if !r.failed() {
-		r.check("", service.Desired{
-			Service: s.Name, Instances: max(s.Instances, 1), HostNames: s.HostNames, Traffic: s.Traffic,
-			Labels: s.Labels, Annotations: s.Annotations,
-			Template: s.Template("sha256:" + strings.Repeat("0", 64)), // local files are read later
-		}.Validate())
-	}
+	c.validate()
 	return s
+}
+
+// validate applies the server's checks. It adds the settings in stages, so that an error can name its field.
+func (c converter) validate() {
+	s := c.out
+	d := service.Desired{Service: s.Name, Instances: 1}
+	check := func(path string) {
+		if !c.failed() {
+			c.check(path, d.Validate())
+		}
+	}
+	d.Template.Container.Image, d.Traffic = "image", s.Traffic
+	check("spec.traffic")
+	d.Template.Metadata.Name = c.t.Metadata.Name
+	check("spec.template.metadata.name")
+	d.Instances, d.HostNames, d.Labels, d.Annotations = max(s.Instances, 1), s.HostNames, s.Labels, s.Annotations
+	d.Template = s.Template("sha256:" + strings.Repeat("0", 64)) // local files are read later
+	check("")
 }
 
 // checkPart validates some of a template's settings alone, so that an error can name their field.
@@ -101,6 +114,10 @@ func (c converter) program() {
 	}
 }
 
+// upperCaseRepository matches an image reference with a capital letter that is in neither its first
+// element, which may be a registry, nor its tag.
+var upperCaseRepository = regexp.MustCompile(`^[^/:]*[A-Z][^/]*$|/[^:]*[A-Z]`)
+
 func (c converter) image() {
 	const path = containerPath + ".image"
 	in := c.container
@@ -109,6 +126,10 @@ func (c converter) image() {
 		c.add(Invalid, path, "%q contains a placeholder; replace it with the name of a built image", in.Image)
 	} else {
 		c.check(path, service.Template{Container: c.t.Container}.Validate())
+	}
+	if upperCaseRepository.MatchString(in.Image) && !c.failed() {
+		c.add(NeedsImage, path, "%q cannot be pulled, because repository names are lower-case; "+
+			"if it contains a placeholder, replace that before you apply the file", in.Image)
 	}
 	c.t.Command, c.t.Container.Args = in.Command, in.Args
 	for i, secret := range c.pod.ImagePullSecrets {

@@ -77,6 +77,7 @@ type revisionSpec struct {
 	Volumes              []volume     `yaml:"volumes"`
 	ImagePullSecrets     []objectName `yaml:"imagePullSecrets" doc:"Only the first is used."`
 	SecurityContext      podSecurity  `yaml:"securityContext"`
+	ServiceAccount       string       `yaml:"serviceAccountName" doc:"Has no effect, and causes a warning."`
 	HostUsers            *bool        `yaml:"hostUsers" enum:"true"`
 }
 
@@ -84,7 +85,7 @@ func (revisionSpec) foreign() foreignFields {
 	return foreignFields{
 		ignored: "affinity automountServiceAccountToken dnsPolicy enableServiceLinks hostname " +
 			"idleTimeoutSeconds nodeName nodeSelector os overhead preemptionPolicy priority " +
-			"priorityClassName restartPolicy schedulerName serviceAccount serviceAccountName " +
+			"priorityClassName restartPolicy schedulerName serviceAccount " +
 			"setHostnameAsFQDN shareProcessNamespace subdomain tolerations topologySpreadConstraints",
 		unsupported: "activeDeadlineSeconds dnsConfig ephemeralContainers hostAliases hostIPC hostNetwork " +
 			"hostPID initContainers readinessGates resourceClaims resources runtimeClassName schedulingGates",

@@ -101,6 +101,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		APIVersion string      `yaml:"apiVersion"`
 		Kind       string      `yaml:"kind"`
 		Items      []yaml.Node `yaml:"items"`
+		Spec       yaml.Node   `yaml:"spec"`
 	}
 	err := n.Decode(&header)
 	switch kind, core := header.Kind, header.APIVersion == "v1"; {
@@ -110,7 +111,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		for _, item := range header.Items {
 			reports = append(reports, f.addDocument(&item)...)
 		}
-	case kind == "Service" && !core:
+	case kind == "Service" && (!core || hasKey(&header.Spec, "template")): // a v1 Service has no template
 		f.addService(r, n)
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")

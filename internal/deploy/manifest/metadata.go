@@ -59,7 +59,8 @@ var keyRules = []struct {
 	{cloudRun, "secrets", ignores(": create each secret under its alias")},
 	{cloudRun, "binary-authorization-breakglass container-dependencies cpu-throttling custom-audiences " +
 		"encryption-key-shutdown-hours execution-environment sessionAffinity startup-cpu-boost", ignores("")},
-	{networking, "certificate-class disable-auto-tls disable-external-domain-tls ingress-class", ignores("")},
+	{networking, "certificate-class disable-auto-tls disable-external-domain-tls", ignores("")},
+	{networking, "ingress-class", converter.ingressClass},
 	{serving, "no-gc rollout-duration", ignores("")},
 
 	{cloudRun, "client-name client-version description launch-stage startupProbeType", stores},
@@ -113,6 +114,9 @@ func (c converter) metadata() {
 	if inner.Namespace != "" && inner.Namespace != outer.Namespace {
 		c.add(NoEffect, "spec.template.metadata.namespace", "has no effect")
 	}
+	if c.pod.ServiceAccount != "" {
+		c.add(NoEffect, podPath+".serviceAccountName", "has no effect")
+	}
 	if c.isCloudRun() && !c.out.ClusterLocal && outer.Annotations[cloudRun+"invoker-iam-disabled"] != "true" {
 		c.add(Unauthenticated, "metadata", "Cloud Run requires IAM credentials by default, but here the service is open to "+
 			"anyone who can reach a gateway; to keep it private, add the annotation %singress: internal", cloudRun)
@@ -127,7 +131,8 @@ func (c converter) isCloudRun() bool {
 		}
 	}
 	image := c.container.Image
-	onGoogle := googleRegistry.MatchString(image) && !strings.HasPrefix(image, "gcr.io/knative-")
+	onGoogle := googleRegistry.MatchString(image) && !strings.HasPrefix(image, "gcr.io/knative-") ||
+		strings.HasSuffix(c.pod.ServiceAccount, ".gserviceaccount.com")
 	return c.isKnative() && (onGoogle || projectNumber.MatchString(c.doc.Metadata.Namespace))
 }
 
@@ -151,8 +156,7 @@ func (c converter) applyKeys(parent string, in map[string]string) map[string]str
 		case similar != "":
 			c.add(UnknownField, at, "unknown key; did you mean %s?", similar)
 		case isRestriction(key, in[key]):
-			c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
-				"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
+			c.refuseRestriction(at)
 		case isReserved(key):
 			c.add(UnknownField, at, "unknown key; Fairlead's own settings are fields under fairlead")
 		case mayBeRestriction(key, in[key]):
@@ -201,8 +205,24 @@ func refusesExcept(harmless, cause string) keyRule {
 	}
 }
 
+// ingressClass treats a class such as "contour-internal" as a restriction.
+func (c converter) ingressClass(at, value string) bool {
+	if privateClass.MatchString(value) {
+		c.refuseRestriction(at)
+	} else {
+		c.add(NoEffect, at, "has no effect")
+	}
+	return true
+}
+
+func (c converter) refuseRestriction(at string) {
+	c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
+		"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
+}
+
 func (c converter) minScale(at, value string) bool {
 	switch n := c.requireInstances(at, value); {
+	case n < 0:
 	case c.doc.Fairlead.Instances != 0:
 		c.add(NoEffect, at, "has no effect: fairlead.instances overrides it")
 	case n == 0:
@@ -220,11 +240,13 @@ func (c converter) manualScale(at, value string) bool {
 	return true
 }
 
-// requireInstances raises the instance count to the number in value, which it returns.
+// requireInstances raises the instance count to the number in value. It returns that number, or -1
+// if it is invalid.
 func (c converter) requireInstances(at, value string) int {
 	n, err := strconv.Atoi(value)
 	if err != nil || n < 0 || n > service.MaxInstances {
 		c.add(Invalid, at, "must be a whole number from 0 to %d", service.MaxInstances)
+		return -1
 	}
 	c.out.Instances = max(c.out.Instances, n)
 	return n

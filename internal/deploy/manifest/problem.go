@@ -23,6 +23,7 @@ const (
 const (
 	NoEffect        Reason = "NoEffect"
 	Differs         Reason = "Differs"         // the field takes effect, but not quite as on its own platform
+	NeedsImage      Reason = "NeedsImage"      // the image's name looks like an example
 	NeedsVolume     Reason = "NeedsVolume"     // a host must provide the storage
 	NotEnforced     Reason = "NotEnforced"     // a label or annotation may be meant to restrict access
 	Unauthenticated Reason = "Unauthenticated" // Cloud Run may have required credentials

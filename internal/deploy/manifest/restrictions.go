@@ -17,7 +17,9 @@ var (
 	extensionKey = regexp.MustCompile(`(?i)/.*(plugins|middlewares|snippets?)$`)
 	accessWord   = regexp.MustCompile(`(?i)visib|ingress|internal|private|cluster.?local|restrict|source.?range` +
 		`|auth($|[^o]|ori[sz])|(white|black|allow|deny|block).?list|oidc|jwt|saml|mtls|api.?key|invoker` +
-		`|(^|[^a-z])(acl|iam|iap|sso)($|[^a-z])`)
+		`|(^|[^a-z])(acl|iam|iap|sso)($|[^a-z])|/protocols$|ssl.?redirect`)
+	// privateClass matches the names of ingress classes that are not public.
+	privateClass = regexp.MustCompile(`(?i)intern|intranet|private|local|vpn|restrict`)
 	// opennessWord matches the names that restrict access when they are turned off.
 	opennessWord = regexp.MustCompile(`(?i)public|expos|external|anonymous|unauth|disable|skip|access|allow`)
 	// descriptiveKey matches the keys whose values merely name or describe a service.

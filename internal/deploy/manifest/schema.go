@@ -42,13 +42,19 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 	case reflect.Slice:
 		return schema{"type": orNull("array"), "items": typeSchema(t.Elem(), definitions)}
 	case reflect.Int:
-		return define("count", schema{"type": orNull("integer"), "minimum": 0, "maximum": math.MaxInt32})
+		return define("count", numberSchema("integer"))
 	case reflect.Float64:
-		return define("seconds", schema{"type": orNull("number"), "minimum": 0, "maximum": math.MaxInt32})
+		return define("seconds", numberSchema("number"))
 	case reflect.Bool:
 		return define("flag", schema{"type": orNull("boolean")})
 	}
 	return define("text", schema{"type": orNull("string", "number", "boolean")})
+}
+
+func numberSchema(jsonType string) schema {
+	return schema{
+		"type": orNull(jsonType, "string"), "minimum": 0, "maximum": math.MaxInt32, "pattern": quotedNumber.String(),
+	}
 }
 
 func objectSchema(t reflect.Type, definitions schema) schema {

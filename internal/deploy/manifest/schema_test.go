@@ -52,7 +52,7 @@ func mutateFields(tree any, check func(field string, value any)) {
 		}
 	case map[string]any:
 		for field, original := range tree {
-			for _, tree[field] = range []any{nil, "text", 1.5, map[string]any{"unknown": 1}} {
+			for _, tree[field] = range []any{nil, "text", "7", 1.5, map[string]any{"unknown": 1}} {
 				check(field, tree[field])
 			}
 			tree[field] = original
