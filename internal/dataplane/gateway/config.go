@@ -132,6 +132,12 @@ const DefaultBodyTimeout = 20 * time.Second
 // DefaultMaxUpgrades is the default for [Config.MaxUpgrades].
 const DefaultMaxUpgrades = 1000
 
+// Limits for each HTTP/2 connection from a client.
+const (
+	maxStreams   = 250
+	streamWindow = 512 << 10 // bytes
+)
+
 // Limits for each request.
 const (
 	maxHeaderBytes    = 64 << 10

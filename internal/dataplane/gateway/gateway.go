@@ -113,9 +113,13 @@ func (g *Gateway) newHTTPServer() *http.Server {
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		ConnContext:                  withClientConn,
 		HTTP2: &http.HTTP2Config{
-			// A few queued uploads must not use up the window of the whole connection.
-			MaxReceiveBufferPerConnection: 4<<20 - 1,
-			MaxReceiveBufferPerStream:     512 << 10,
+			MaxConcurrentStreams:      maxStreams,
+			MaxReceiveBufferPerStream: streamWindow,
+			// Queued uploads are not read. If they could fill the connection's window, they would
+			// block the dispatched uploads that they are waiting for. Queue and concurrency limits
+			// bound the memory instead. net/http accepts this value although it documents a maximum
+			// of 4 MiB; TestHTTP2_QueuedUploadsDoNotBlockTheirConnection detects a change.
+			MaxReceiveBufferPerConnection: (maxStreams + 1) * streamWindow,
 			MaxReadFrameSize:              64 << 10, // the default exceeds the stream window
 			WriteByteTimeout:              routetable.DefaultFirstByteTimeout,
 		},

@@ -90,6 +90,34 @@ func TestHTTP2_OpensConnectionsBeyondStreamLimit(t *testing.T) {
 	}
 }
 
+func TestHTTP2_QueuedUploadsDoNotBlockTheirConnection(t *testing.T) {
+	const uploads, size = 40, 1 << 20
+	r, g := newFixture(t), newGate()
+	r.useHTTP2()
+	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if q.Method == http.MethodGet {
+			g.ServeHTTP(w, q)
+			return
+		}
+		n, _ := io.Copy(io.Discard, q.Body)
+		fmt.Fprint(w, n)
+	}))
+	first := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
+	<-g.in
+	var responses []<-chan string
+	for range uploads {
+		responses = append(responses, r.doAsync(t.Context(), r.request("POST", "hello.localhost", "/", &patternReader{n: size})))
+	}
+	r.awaitQueued(uploads)
+	close(g.open)
+	<-first
+	for _, response := range responses {
+		if got := <-response; got != fmt.Sprint(200, size) {
+			t.Errorf("response = %q", got)
+		}
+	}
+}
+
 func TestHTTP2_RetriesOnlyUnprocessedStreams(t *testing.T) {
 	for name, tc := range map[string]struct {
 		reject func(*http2.Framer) error
