@@ -57,7 +57,7 @@ func (b *requestBody) prepare() error {
 
 func (b *requestBody) buffer() error {
 	x := b.x
-	limit := min(x.svc.firstByteTimeout(), x.g.cfg.BodyTimeout+upload.TimeAtMinRate(x.r.ContentLength))
+	limit := x.g.cfg.BodyTimeout + upload.TimeAtMinRate(x.r.ContentLength)
 	rc := http.NewResponseController(x.w)
 	_ = rc.SetReadDeadline(x.start.Add(limit)) // if this fails, so does the read
 	data := make([]byte, x.r.ContentLength)

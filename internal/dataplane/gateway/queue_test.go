@@ -213,11 +213,8 @@ func TestQueue_ServesEveryRequest(t *testing.T) {
 }
 
 func TestSlowBody_IsNotDispatched(t *testing.T) {
-	r := newFixture(t)
+	r := newFixture(t, shortBodyTimeout)
 	r.serve("hello", 1, respondWith("ok"))
-	ro := route("hello", 1)
-	ro.Limits.FirstByte = 100 * time.Millisecond
-	r.tables.publish(2, ro)
 	c, err := net.Dial("tcp", r.g.PublicAddr().String())
 	if err != nil {
 		t.Fatal(err)

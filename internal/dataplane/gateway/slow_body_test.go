@@ -47,6 +47,26 @@ func TestSlowBody_PauseReturns408(t *testing.T) {
 	}
 }
 
+func TestSlowBody_PauseDoesNotCountAgainstRequestTimeout(t *testing.T) {
+	for name, parts := range map[string][2]string{
+		"streamed": {chunkedPost + "1\r\na\r\n", "0\r\n\r\n"},
+		"buffered": {"POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 2\r\n\r\na", "b"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
+				r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = time.Hour })
+				r.serveRaw(1, respondAfterBody)
+				r.limitFirstByte(limit)
+				c := r.dialTCP(parts[0])
+				<-time.After(2 * limit)
+				io.WriteString(c, parts[1])
+				resp, _ := readResponse(t, c)
+				return resp.StatusCode == http.StatusOK
+			})
+		})
+	}
+}
+
 func TestSlowBody_TrickleReturns408(t *testing.T) {
 	const timeout = 3 * time.Second // much longer than any pause, even on a busy machine
 	r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = timeout })

@@ -114,10 +114,11 @@ func (d *watchdog) check() {
 }
 
 func (d *watchdog) expireLocked(t timeout) {
-	d.deadlines[t] = time.Time{}
-	if t == instanceTimeout && !d.deadlines[uploadTimeout].IsZero() {
-		t = uploadTimeout // the instance is waiting for the client too
+	if upload := d.deadlines[uploadTimeout]; t == instanceTimeout && !upload.IsZero() {
+		d.deadlines[t] = upload // the instance is waiting for the client, whose own limit applies
+		return
 	}
+	d.deadlines[t] = time.Time{}
 	d.cancel(t)
 	if t == downloadTimeout { // writes ignore the context
 		_ = http.NewResponseController(d.w).SetWriteDeadline(longAgo)
