@@ -69,7 +69,7 @@ func (g *gatewayRole) configureListeners(cfg gatewayConfig, dir string) (listene
 // printListeners prints the addresses of the optional listeners.
 func (g *gatewayRole) printListeners() {
 	if addr := g.gateway.Addr(listener.HTTPS); addr != nil {
-		g.p.printLine("HTTPS requests: https://%s/", addr)
+		g.p.printLine("HTTPS requests: listening on %s", addr)
 	}
 	if addr := g.gateway.Addr(listener.Internal); addr != nil {
 		g.p.printLine("internal requests: http://%s/", addr)

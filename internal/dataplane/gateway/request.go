@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"maps"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
@@ -74,9 +73,7 @@ func (a *attempt) buildRequest(out *http.Request) {
 	x, r := a.exchange, a.exchange.r
 	a.url = *r.URL
 	a.url.Scheme, a.url.Host, a.url.User = "http", r.Host, nil
-	if raw := r.URL.RawPath; !strings.HasPrefix(raw, "//") {
-		a.url.Opaque = raw // keeps the client's escaping
-	}
+	headers.KeepPathEscaping(&a.url)
 	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
 	x.body.attach(out)
 	switch {

@@ -126,4 +126,9 @@ func TestRequest_TargetIsUnchanged(t *testing.T) {
 			t.Errorf("%q was forwarded as %q", target, got)
 		}
 	}
+	// net/http cannot send this path unchanged, but it must not gain segments.
+	c := r.dial("GET //a/%2e%2e%2Fb/^\xff HTTP/1.1\r\nHost: hello.localhost\r\n\r\n")
+	if _, got := readResponse(t, c); got != "//a/%2e%2e%2Fb/%5E%FF" {
+		t.Errorf("the path was forwarded as %q", got)
+	}
 }

@@ -3,6 +3,8 @@ package headers
 import (
 	"errors"
 	"net/http"
+	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -37,6 +39,22 @@ func validHost(host string) bool {
 	_, port, _ := strings.Cut(afterIPv6, ":")
 	return httpguts.ValidHostHeader(host) && strings.TrimLeft(port, "0123456789") == ""
 }
+
+// KeepPathEscaping makes net/http send the path of u with the escapes that the client used. By default
+// it decodes them all, including %2F, if the path also has a character that should have been escaped.
+func KeepPathEscaping(u *url.URL) {
+	raw := u.RawPath
+	if raw == "" {
+		return
+	}
+	if !strings.HasPrefix(raw, "//") { // otherwise it would be taken for a host name
+		u.Opaque = raw
+	}
+	// RawPath applies without Opaque, and when a prefix is added.
+	u.RawPath = unescapedPathChars.ReplaceAllStringFunc(raw, url.PathEscape)
+}
+
+var unescapedPathChars = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@/%[\]-]+`)
 
 // AmbiguousFraming reports whether an earlier proxy may disagree about where r ends, so that the
 // connection must not be reused (RFC 9112, 6.1). net/http hides the Content-Length of a chunked
