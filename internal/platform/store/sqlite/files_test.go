@@ -67,6 +67,17 @@ func TestLostFiles_WritesFailAndReadsContinue(t *testing.T) {
 	}
 }
 
+func TestLostFiles_ReadOnNewConnectionReportsTheLoss(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "data", "store.db")
+	s := mustOpen(t, Options{Path: path})
+	s.conns.readers.SetMaxIdleConns(0)
+	if err := os.RemoveAll(filepath.Dir(path)); err != nil {
+		t.Fatal(err)
+	}
+	_, err := s.Get(t.Context(), store.Key{Kind: "thing", Name: "a"})
+	checkGone(t, err, path)
+}
+
 // checkGone checks that err is ErrGone and explains how to recover.
 func checkGone(t *testing.T, err error, path string) {
 	t.Helper()

@@ -226,6 +226,11 @@ func (s *Store) runRead(ctx context.Context, read func(*connections) error) erro
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if primaryCode(err) != 0 { // the pool may have tried to open a new connection
+		if gone := s.checkFilesLocked(); gone != nil {
+			return gone
+		}
+	}
 	if isCorrupt(err) {
 		err = s.withAdvice(err)
 		s.corruption.CompareAndSwap(nil, &err)
