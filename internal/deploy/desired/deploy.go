@@ -60,7 +60,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err != nil {
 		return Result{}, err
 	}
-	// Resolving comes first, because a named revision keeps the versions that it was created with.
+	// Resolving comes first, because a named revision that is current keeps its versions.
 	if d.Template, err = w.Secrets.Resolve(ctx, d.Template); err != nil {
 		return Result{}, err
 	}

@@ -58,8 +58,8 @@ func (t Template) asRequested() Template {
 	return t
 }
 
-// bindAlias returns the template to deploy, such that an alias always stands for one template. base
-// is the template that the deploy replaces, and pending the last one requested.
+// bindAlias returns the template to deploy, such that an alias always stands for the same settings
+// and image. base is the template that the deploy replaces, and pending the last one requested.
 func (e DeployEdit) bindAlias(base, pending Template, revs []Revision) (Template, error) {
 	t, alias := e.Template, e.Template.Metadata.Name
 	if alias == "" {
@@ -70,13 +70,19 @@ func (e DeployEdit) bindAlias(base, pending Template, revs []Revision) (Template
 		return e.Template, nil
 	}
 	bound := pending
-	if r, ok := findRevision(revs, ResolveAlias(revs, alias)); ok {
-		bound = r.Template
+	revision, exists := findRevision(revs, ResolveAlias(revs, alias))
+	if exists {
+		bound = revision.Template
 	}
 	if bound.Metadata.Name != alias {
 		return t, nil
 	}
-	return bound, bound.CheckAliasReuse(t, e.Force != "")
+	err := bound.CheckAliasReuse(t, e.Force != "")
+	// A new revision gets the latest secrets, because the earlier ones may have been revoked.
+	if revision.State != RevisionServing || !bound.Equal(base) {
+		bound.Secrets = t.Secrets
+	}
+	return bound, err
 }
 
 // CheckAliasReuse returns an error if deploying next would give t's alias to another revision.
