@@ -105,7 +105,7 @@ func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev serv
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 			w := ds.starter.excludeFullHosts(ds.op.clusterState())
 			var err error
-			placed, err = evictDisconnected(rev, w).ShrinkEjectedFirst(n, w).Grow(n, w)
+			placed, err = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w).Grow(n, w)
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errWaitTimeout) {

@@ -381,3 +381,37 @@ func TestRestart_RebalancesWithoutLosingCapacity(t *testing.T) {
 		}
 	})
 }
+
+func TestRestart_FailedMoveKeepsTheOriginalInstance(t *testing.T) {
+	for name, onB := range map[string]hosttest.Behaviour{
+		"full disk":   {RejectReason: "no space left", RejectCode: errcode.Exhausted},
+		"crash loop":  {ExitAfter: time.Millisecond, NeverListens: true},
+		"never ready": {NeverListens: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 2, func(r *fixture) {
+				r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+					if host == "b" {
+						return onB
+					}
+					return hosttest.Behaviour{ReadyAfter: time.Second}
+				})
+				r.start(options{})
+				r.hosts.Disconnect("b")
+				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+				r.awaitServing(20*time.Second, "hello", "hello-00001")
+				r.hosts.Connect("b")
+				time.Sleep(time.Minute)
+				minLive := r.trackMinLive("hello-00001")
+				r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
+				r.within(3*time.Minute, "the restart is done", func() bool { return r.catalog("hello").ObservedGeneration == 2 })
+				if n := minLive(); n < 2 {
+					t.Errorf("minimum live instances = %d, want 2", n)
+				}
+				if rev := r.revision("hello-00001"); rev.AssignedTo("b") || len(rev.Slots) != 2 || rev.RestartGeneration != 1 {
+					t.Errorf("revision = %+v, want 2 slots on host a at restart generation 1", rev)
+				}
+			})
+		})
+	}
+}

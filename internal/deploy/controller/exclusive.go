@@ -134,7 +134,7 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 	}
 	s = h.op.snapshot()
 	rev, n := s.Revision(primaryRevision), s.EffectiveDesired().Instances
-	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkEjectedFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
+	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkUnhealthyFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
 	if err != nil {
 		return none, err
 	}

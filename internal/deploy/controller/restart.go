@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -39,7 +40,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 		}
 	}
 	s := rs.op.snapshot()
-	restartGen, n := s.Desired.Value.RestartGeneration, 0
+	restartGen, n, note := s.Desired.Value.RestartGeneration, 0, ""
 	for _, rev := range s.ActiveRevisions() {
 		if rev.Value.Exclusive() {
 			if err := rs.restartExclusive(ctx, r, rev, restartGen); err != nil {
@@ -48,7 +49,9 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 			n += len(rev.Value.Slots)
 			continue
 		}
-		if err := rs.rebalance(ctx, r, rev.Value.Name, restartGen); err != nil {
+		if err := rs.rebalance(ctx, r, rev.Value.Name, restartGen); errors.Is(err, errNotMoved) {
+			note = "; " + err.Error()
+		} else if err != nil {
 			return fmt.Errorf("cannot rebalance %s across hosts: %w", rev.Value.Name, err)
 		}
 		rev = rs.op.snapshot().Revision(rev.Value.Name)
@@ -61,7 +64,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 			left = left[1:]
 		}
 	}
-	r.SetText("%s replaced", plural(n, "instance"))
+	r.SetText("%s replaced%s", plural(n, "instance"), note)
 	return nil
 }
 
@@ -81,12 +84,15 @@ func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, revision stri
 	return nil
 }
 
+// errNotMoved means that an instance stays on its host because its replacement failed on another.
+var errNotMoved = errors.New("the instances were not spread evenly")
+
 // moveSlot starts a replacement for oldSlot on a newly chosen host, and stops oldSlot once the
-// replacement is ready. restartGen identifies the restart request.
+// replacement is ready. If the replacement fails, it stops that instead and returns errNotMoved.
+// restartGen identifies the restart request.
 func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], oldSlot service.Slot, restartGen int32) error {
-	isOld := func(s service.Slot) bool { return s.ID == oldSlot.ID }
 	shrunk := rev.Value
-	shrunk.Slots = slices.DeleteFunc(slices.Clone(shrunk.Slots), isOld)
+	shrunk.Slots = withoutSlot(shrunk.Slots, oldSlot)
 	placed, err := shrunk.Grow(len(rev.Value.Slots), rs.op.clusterState())
 	if err != nil {
 		return err
@@ -98,27 +104,53 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 		return err
 	}
 	placed.RestartGeneration = restartGen
-	if err := rs.starter.pullAndAssign(ctx, r, placed, []service.Slot{added}); err != nil {
+	failure := rs.startSlot(ctx, r, placed, added)
+	if failure == nil {
+		return rs.removeSlot(ctx, r, placed.Name, oldSlot, "moved to host "+added.Host)
+	}
+	if ctx.Err() != nil || r.Interrupted() != nil {
+		return failure
+	}
+	if err := rs.removeSlot(ctx, r, placed.Name, added, "failed to start"); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{added}, rs.readiness.newHealthTracker(placed, restartGen, true), placed.Template.EffectiveReadyTimeout()); err != nil {
+	return fmt.Errorf("%w: %w", errNotMoved, failure)
+}
+
+// startSlot starts one new slot of rev and waits until it is ready.
+func (rs *restartSaga) startSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
+	rev.Slots = []service.Slot{slot}
+	if err := rs.starter.prepare(ctx, r, rev); err != nil {
 		return err
 	}
-	rev = rs.op.snapshot().Revision(placed.Name)
-	rev.Value.Slots = slices.DeleteFunc(slices.Clone(rev.Value.Slots), isOld)
-	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), oldSlot)
+	if err := rs.starter.assign(ctx, r, rev, rev.Slots); err != nil {
+		return err
+	}
+	tracker := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true)
+	return rs.readiness.awaitReady(ctx, r, rev.Slots, tracker, rev.Template.EffectiveReadyTimeout())
+}
+
+// removeSlot takes a slot out of the named revision, and stops its instance.
+func (rs *restartSaga) removeSlot(ctx context.Context, r *saga.Run, revision string, slot service.Slot, reason string) error {
+	rev := rs.op.snapshot().Revision(revision)
+	rev.Value.Slots = withoutSlot(rev.Value.Slots, slot)
+	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), slot)
 	r.Stage(putRevision(rev))
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}
-	rev = rs.op.snapshot().Revision(placed.Name)
-	left, err := rs.stopper.withdrawAndStop(ctx, r, rev.Value, "moved to host "+added.Host)
+	rev = rs.op.snapshot().Revision(revision)
+	left, err := rs.stopper.withdrawAndStop(ctx, r, rev.Value, reason)
 	if err != nil {
 		return err
 	}
 	rev.Value = left
 	r.Stage(putRevision(rev))
 	return r.Checkpoint(ctx)
+}
+
+func withoutSlot(slots []service.Slot, slot service.Slot) []service.Slot {
+	return slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.ID == slot.ID })
 }
 
 // replaceSlot starts a new process in the slot, and stops the old one once the new one is ready.

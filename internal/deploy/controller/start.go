@@ -242,7 +242,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if !rev.Exists() {
 		return fmt.Errorf("revision %s does not exist", name)
 	}
-	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).ShrinkEjectedFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
+	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
 	if err != nil {
 		return err
 	}

@@ -84,7 +84,7 @@ func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 	r = r.EvictLost(cs)
 	drains := r.SlotsOnDrainingHosts(cs)
 	r.Slots = r.slotsExcept(drains)
-	r, err := r.ShrinkEjectedFirst(n, cs).Grow(n, cs)
+	r, err := r.ShrinkUnhealthyFirst(n, cs).Grow(n, cs)
 	r.Slots = append(r.Slots, drains...)
 	return r, err
 }

@@ -26,12 +26,18 @@ func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
 	return some
 }
 
-// ShrinkEjectedFirst marks instances to be stopped until n remain. It starts with those taken out of
-// rotation as unhealthy, newest first. [Revision.Shrink] chooses the rest.
-func (r Revision) ShrinkEjectedFirst(n int, cs *ClusterState) Revision {
+// slotDown reports whether the slot's host is reachable and reports no live process in it.
+func (r Revision) slotDown(s Slot, cs *ClusterState) bool {
+	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }
+	return cs != nil && cs.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, cs), isLive)
+}
+
+// ShrinkUnhealthyFirst marks instances to be stopped until n remain. It starts with those that are not
+// live or were taken out of rotation, newest first. [Revision.Shrink] chooses the rest.
+func (r Revision) ShrinkUnhealthyFirst(n int, cs *ClusterState) Revision {
 	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
 	for i := len(r.Slots) - 1; i >= 0 && len(r.Slots) > n; i-- {
-		if s := r.Slots[i]; r.slotEjected(s, cs) {
+		if s := r.Slots[i]; r.slotDown(s, cs) || r.slotEjected(s, cs) {
 			r.Leaving, r.Slots = append(r.Leaving, s), slices.Delete(r.Slots, i, i+1)
 		}
 	}

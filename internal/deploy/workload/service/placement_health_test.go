@@ -10,7 +10,7 @@ import (
 )
 
 // parseCluster builds a ClusterState from a list of live instances: "host:service+" is in rotation and
-// "host:service-" is ejected.
+// "host:service-" is ejected. "host:service?" has not started to listen.
 func parseCluster(text string) *ClusterState {
 	w := &ClusterState{Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}}
 	out := map[string]bool{} // by instance
@@ -18,11 +18,15 @@ func parseCluster(text string) *ClusterState {
 		host, name, _ := strings.Cut(x, ":")
 		id := fmt.Sprint("i", i)
 		out[id] = strings.HasSuffix(name, "-")
-		name = strings.TrimRight(name, "+-")
+		state := fleet.InstanceLive
+		if strings.HasSuffix(name, "?") {
+			state = fleet.InstanceStarting
+		}
+		name = strings.TrimRight(name, "+-?")
 		h := w.Hosts[host]
 		h.Host, h.Connected, h.Reported = fleet.Host{Name: host, Zone: host[:1]}, true, true
 		if name != "" {
-			in := fleet.Instance{ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: fleet.InstanceLive}
+			in := fleet.Instance{ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: state}
 			h.Instances = append(h.Instances, in)
 			w.Instances[in.Slot] = []fleet.Instance{in}
 		}
@@ -45,7 +49,7 @@ func (cs *ClusterState) revision(name string) Revision {
 	return r
 }
 
-func TestShrink_RemovesEjectedFirst(t *testing.T) {
+func TestShrink_RemovesUnhealthyFirst(t *testing.T) {
 	for _, x := range []struct {
 		world string
 		n     int
@@ -55,11 +59,12 @@ func TestShrink_RemovesEjectedFirst(t *testing.T) {
 		{"a:s+ b:s- c:s+", 2, "0 2"},
 		{"a:s- b:s- c:s+", 1, "2"},
 		{"a:s- b:s- c:s+", 2, "0 2"}, // removes only as many as needed, newest first
+		{"a:s+ a:s+ b:s?", 2, "0 1"}, // health matters more than spread
 		{"a:s+ b:s+ c:s-", 3, "0 1 2"},
 		{"a:s+ b:s+ c:s+", 2, "0 1"}, // default order
 	} {
 		w := parseCluster(x.world)
-		r := w.revision("s").ShrinkEjectedFirst(x.n, w)
+		r := w.revision("s").ShrinkUnhealthyFirst(x.n, w)
 		var left []string
 		for _, s := range r.Slots {
 			left = append(left, strings.TrimPrefix(s.ID, "s-00001."))
@@ -68,7 +73,7 @@ func TestShrink_RemovesEjectedFirst(t *testing.T) {
 			t.Errorf("%s to %d: left %s, want %s", x.world, x.n, got, x.left)
 		}
 	}
-	if r := parseCluster("a:s- b:s+").revision("s").ShrinkEjectedFirst(1, &ClusterState{}); len(r.Slots) != 1 {
+	if r := parseCluster("a:s- b:s+").revision("s").ShrinkUnhealthyFirst(1, &ClusterState{}); len(r.Slots) != 1 {
 		t.Errorf("without verdicts %d slots are left", len(r.Slots))
 	}
 }
