@@ -169,7 +169,7 @@ func (inv *invocation) uploadIfAbsent(cl *client, header *fairleadv1.ArtifactHea
 	if _, closeErr := s.CloseAndReceive(); closeErr != nil && (err == nil || errors.Is(err, io.EOF)) {
 		err = closeErr
 	}
-	if isUnreachable(err) {
+	if isUnreachable(err) || err != nil && inv.ctx.Err() != nil {
 		return fmt.Errorf("the upload was interrupted, and nothing was deployed: %w", err)
 	}
 	return apiError(err)

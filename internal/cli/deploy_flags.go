@@ -139,7 +139,7 @@ func nonEmpty(list []string) []string {
 
 type environmentFlags struct {
 	Env     []string `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
-	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file, without expanding variables in their values. --env takes precedence. May be repeated."`
+	EnvFile []string `name:"env-file" sep:"none" placeholder:"FILE" help:"Set the variables in a .env file, without expanding variables in their values. PORT is skipped, and --env takes precedence. May be repeated."`
 	Secret  []string `name:"secret" sep:"none" placeholder:"ENV|PATH=SECRET" help:"Deliver the secret NAME[/KEY][:VERSION] as a variable, or as a file if the target contains a slash; ENV- or PATH- removes it. May be repeated."`
 }
 

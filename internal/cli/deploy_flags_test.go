@@ -40,7 +40,7 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 		{source, "--secret S-", changes{"secret S": ""}},
 		{source, "--env S=1", changes{"secret S": "", "env S": "1"}},
 		{source, "--source= -- sh", changes{"source": "", "command": "sh"}},
-		{image, "--image web", changes{}},
+		{image, "--image web", changes{"image digest": "(the tag is resolved again)"}},
 		{image, "--entrypoint /bin/sh -- a", changes{"command": "/bin/sh", "arguments": "a"}},
 		{image, "--source . -- sh", changes{"source": digest, "command": "sh", "image": "", "port": "", "user": ""}},
 		{image, "--memory 0.5Gi --cpu 1.5 --protocol grpc", changes{"memory": "512Mi", "cpu": "1500m", "protocol": "grpc"}},

@@ -35,6 +35,10 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 		base = nil
 	}
 	current, desired := fieldMap(base), fieldMap(applyRequest(base, req))
+	if from, to := base.GetTemplate().GetContainer(), req.GetTemplate().GetContainer(); from.GetDigest() != "" &&
+		to.GetDigest() == "" && from.GetImage() == to.GetImage() && !strings.Contains(to.GetImage(), "@") {
+		current["image digest"], desired["image digest"] = from.GetDigest(), "(the tag is resolved again)"
+	}
 	all := maps.Clone(current)
 	maps.Copy(all, desired)
 	var out []Difference

@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -110,6 +111,20 @@ func TestExport_RoundTrip(t *testing.T) {
 	})
 }
 
+func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
+	s := mustParse(t, minimal).Services[0]
+	deployed := s.Template("")
+	deployed.Container.Digest = "sha256:" + strings.Repeat("a", 64)
+	base := &fairleadv1.Service{Template: servicepb.TemplateProto(deployed), Instances: 1}
+	for text, want := range map[string]bool{minimal: false, inContainer("args: [a]"): true} {
+		req, err := mustParse(t, text).Services[0].Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
+		diffs := Diff(base, req, false)
+		if err != nil || slices.ContainsFunc(diffs, func(d Difference) bool { return d.Field == "image digest" }) != want {
+			t.Errorf("differences = %v, %v for:\n%s", diffs, err, text)
+		}
+	}
+}
+
 func TestDiff_CoversEveryTemplateField(t *testing.T) {
 	for seed := range 15 {
 		base := &fairleadv1.Service{Template: servicepb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
@@ -118,7 +133,8 @@ func TestDiff_CoversEveryTemplateField(t *testing.T) {
 		clearEach = func(m protoreflect.Message) {
 			for f, v := range proto.Clone(m.Interface()).ProtoReflect().Range {
 				m.Clear(f)
-				same := servicepb.TemplateFromProto(req.GetTemplate()).Equivalent(servicepb.TemplateFromProto(base.GetTemplate()))
+				same := f.Name() != "digest" && // Equivalent ignores it
+					servicepb.TemplateFromProto(req.GetTemplate()).Equivalent(servicepb.TemplateFromProto(base.GetTemplate()))
 				if diffs := Diff(base, req, false); same != (len(diffs) == 0) {
 					t.Fatalf("after clearing %s, the differences are %v", f.FullName(), diffs)
 				}
