@@ -102,13 +102,13 @@ func TestArtifactCache_FetchesOnce(t *testing.T) {
 	content := []byte("#!/bin/sh\n")
 	var mu sync.Mutex
 	fetched := 0
-	a := &artifactCache{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
+	a := newArtifactCache(t.TempDir(), func(_ context.Context, _ string, to io.Writer) error {
 		mu.Lock()
 		defer mu.Unlock()
 		fetched++
 		_, err := to.Write(content)
 		return err
-	}}
+	}, slog.New(slog.DiscardHandler))
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
@@ -129,10 +129,10 @@ func TestArtifactCache_FetchesOnce(t *testing.T) {
 }
 
 func TestArtifactCache_RejectsWrongDigest(t *testing.T) {
-	a := &artifactCache{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
+	a := newArtifactCache(t.TempDir(), func(_ context.Context, _ string, to io.Writer) error {
 		_, err := to.Write([]byte("something else"))
 		return err
-	}}
+	}, slog.New(slog.DiscardHandler))
 	for _, digest := range []string{digestOf([]byte("wanted")), "sha256:../../etc/passwd", "md5:00", ""} {
 		if _, err := a.get(t.Context(), digest); err == nil {
 			t.Errorf("artifact %q was accepted", digest)
@@ -145,7 +145,7 @@ func TestArtifactCache_RejectsWrongDigest(t *testing.T) {
 }
 
 func TestArtifactCache_CollectsUnused(t *testing.T) {
-	a := &artifactCache{dir: t.TempDir()}
+	a := newArtifactCache(t.TempDir(), nil, slog.New(slog.DiscardHandler))
 	for _, name := range []string{"used", "unused"} {
 		if err := os.WriteFile(filepath.Join(a.dir, name), nil, 0o755); err != nil {
 			t.Fatal(err)

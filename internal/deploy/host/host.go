@@ -115,7 +115,7 @@ func (h *Host) assemble(cfg Config) error {
 		slots: sv, capacity: l.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
 	}
-	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
+	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}

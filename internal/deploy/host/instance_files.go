@@ -1,10 +1,11 @@
 package host
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -72,16 +73,20 @@ func (l *launcher) extractSource(ctx context.Context, digest string, root *os.Ro
 	if digest == "" {
 		return nil
 	}
-	path, err := l.artifacts.get(ctx, digest)
-	if err != nil {
-		return err
+	return l.artifacts.read(ctx, digest, func(archive io.Reader) error {
+		if err := removeContents(root); err != nil { // the files of a corrupt archive
+			return err
+		}
+		return sourcedir.Extract(ctx, archive, root, uid, gid)
+	})
+}
+
+func removeContents(root *os.Root) error {
+	entries, err := fs.ReadDir(root.FS(), ".")
+	for _, e := range entries {
+		err = errors.Join(err, root.RemoveAll(e.Name()))
 	}
-	archive, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer archive.Close()
-	return sourcedir.Extract(ctx, bufio.NewReaderSize(archive, 128<<10), root, uid, gid)
+	return err
 }
 
 // secretFileError attributes a failure to the template unless the disk is full. In a new
