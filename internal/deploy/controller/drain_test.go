@@ -315,6 +315,25 @@ func TestDeploy_SkipsHostThatRunsOutOfSpace(t *testing.T) {
 	})
 }
 
+// A download that does not fit fills the disk only until it fails, but a heartbeat may report that.
+func TestDeploy_ReportsDownloadThatFilledDisk(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		const cause = "image big does not fit"
+		r.start(options{})
+		r.hosts.SetUnschedulable("b", "its disk is full")
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{CommandDelay: 4 * time.Second, RejectReason: cause, RejectCode: errcode.Exhausted}
+		})
+		r.write("hello", func(d *service.Desired) { d.Instances = 1 })
+		time.Sleep(2 * time.Second)
+		r.hosts.SetUnschedulable("a", "its disk is full")
+		r.within(10*time.Second, "the deploy fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, cause) {
+			t.Errorf("error = %q, want the cause %q", s.Error, cause)
+		}
+	})
+}
+
 func TestDrainHost_SurvivesLossOfTargetHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})

@@ -174,7 +174,7 @@ func (st *starter) excludeFullHosts(w *service.ClusterState) *service.ClusterSta
 	defer st.mu.Unlock()
 	for name, reason := range st.fullHosts {
 		h := w.Hosts[name]
-		h.UnschedulableReason = cmp.Or(h.UnschedulableReason, reason)
+		h.UnschedulableReason = reason // the host's own reason may date from during the failed download
 		w.Hosts[name] = h
 	}
 	return w

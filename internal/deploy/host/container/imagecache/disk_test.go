@@ -3,6 +3,7 @@
 package imagecache
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"strings"
@@ -33,7 +34,10 @@ func TestGet_FullDisk(t *testing.T) {
 	second := f.push(fileLayer(strings.Repeat("b", 600<<10)))
 
 	f.inUse[first.Digest] = true
-	f.get(second, errcode.Exhausted)
+	_, err := f.Get(t.Context(), second, anonymous)
+	if !errors.Is(err, errcode.Exhausted) || !errcode.HasReason(err, ReasonImageTooLarge) || !strings.Contains(err.Error(), second.Image) {
+		t.Errorf("Get = %v, want %s and the image's name", err, ReasonImageTooLarge)
+	}
 	f.wantEntries(f.path(dirTemp), 0)
 	f.wantEntries(f.path(dirLayers), 1)
 

@@ -56,11 +56,17 @@ func (c *Cache) trimTo(limit int64) int {
 
 // shortfall returns the number of bytes to delete so that [Config.MinFreeBytes] are free.
 func (c *Cache) shortfall() int64 {
-	var disk syscall.Statfs_t
-	if syscall.Statfs(c.cfg.Dir, &disk) != nil {
+	free, err := c.freeBytes()
+	if err != nil {
 		return 0
 	}
-	return max(0, c.cfg.MinFreeBytes-int64(disk.Bavail)*disk.Bsize)
+	return max(0, c.cfg.MinFreeBytes-free)
+}
+
+func (c *Cache) freeBytes() (int64, error) {
+	var disk syscall.Statfs_t
+	err := syscall.Statfs(c.cfg.Dir, &disk)
+	return int64(disk.Bavail) * disk.Bsize, err
 }
 
 // eviction is one pass over the cache. The cache's lock is held while its methods run.

@@ -41,10 +41,25 @@ func (c *Cache) pull(ref service.Container, credentials CredentialsFunc) error {
 	}
 	if isDiskFull(err) {
 		c.trimTo(0)
-		err = errcode.New(errcode.Exhausted, "free up disk space for "+c.cfg.Dir, "the disk is full: %w", err)
+		err = c.tooLargeError(err)
 	}
 	c.metrics.pulls.WithLabelValues(cmp.Or(string(errcode.CodeOf(err)), "ok")).Observe(time.Since(start).Seconds())
 	c.Trim()
+	return err
+}
+
+// ReasonImageTooLarge is the reason of the error for an image that does not fit on the disk.
+const ReasonImageTooLarge = "ImageTooLarge"
+
+// tooLargeError describes a pull that filled the disk, after its files have been deleted.
+func (c *Cache) tooLargeError(cause error) error {
+	space := "the free disk space"
+	if free, err := c.freeBytes(); err == nil {
+		space = fmt.Sprintf("the %d MiB of free disk space", free>>20)
+	}
+	err := errcode.New(errcode.Exhausted, "free up disk space for "+c.cfg.Dir,
+		"the unpacked image does not fit in %s: %s", space, cause.Error())
+	err.Reason = ReasonImageTooLarge
 	return err
 }
 
