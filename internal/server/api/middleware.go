@@ -147,7 +147,9 @@ func WithErrorCode(err error) error {
 		return errcode.Wrap(errcode.Invalid, input.Hint, err)
 	case errors.Is(err, store.ErrNotFound), errors.Is(err, bucket.ErrNotFound):
 		return errcode.Wrap(errcode.NotFound, "", err)
-	case errors.Is(err, store.ErrFull), errors.Is(err, bucket.ErrFull):
+	case errors.Is(err, bucket.ErrFull):
+		return errcode.Wrap(errcode.Exhausted, "free up space in the bucket; traffic is unaffected", err)
+	case errors.Is(err, store.ErrFull):
 		return errcode.Wrap(errcode.Exhausted, "free up disk space in the data directory; traffic is unaffected, and services can still be deleted", err)
 	case errors.Is(err, store.ErrGone): // checked before ErrUnknown, which it may accompany
 		return errcode.Wrap(errcode.Unavailable, "the data directory was removed while in use; restore it or restart the control plane; traffic is unaffected", err)

@@ -10,7 +10,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -18,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/buckettest"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 func TestMain(m *testing.M) {
@@ -193,5 +196,13 @@ func TestOpenShared_RemovesOnlyOldTempFiles(t *testing.T) {
 	defer r.Close()
 	if b, err := io.ReadAll(r); err != nil || string(b) != "half whole" {
 		t.Errorf("read %q, %v", b, err)
+	}
+}
+
+func TestPut_FullDiskHintNamesDirectory(t *testing.T) {
+	root := t.TempDir()
+	_, err := mustOpen(t, root).Put(t.Context(), "blob", iotest.ErrReader(syscall.ENOSPC), false)
+	if hint := errcode.HintOf(err); !errors.Is(err, bucket.ErrFull) || !errors.Is(err, errcode.Exhausted) || !strings.Contains(hint, root) {
+		t.Errorf("Put = %v with hint %q; want a full disk, and %s in the hint", err, hint, root)
 	}
 }

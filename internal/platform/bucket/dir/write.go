@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
@@ -21,7 +22,7 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 	}
 	root, err := b.writableRoot()
 	if err != nil {
-		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, err)
+		return bucket.Info{}, b.putError(name, err)
 	}
 	_, retained := bucket.RetainedUntil(name)
 	i, err := writeBlob(ctx, root, name, r, ifAbsent || retained)
@@ -29,9 +30,18 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 		err = errMoved
 	}
 	if err != nil {
-		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, wrapDiskFull(err))
+		return bucket.Info{}, b.putError(name, wrapDiskFull(err))
 	}
 	return i, nil
+}
+
+// putError names the directory if it is full, because it may be on a disk of its own.
+func (b *Bucket) putError(name string, err error) error {
+	err = fmt.Errorf("cannot put blob %s: %w", name, err)
+	if errors.Is(err, bucket.ErrFull) {
+		return errcode.Wrap(errcode.Exhausted, "free up disk space in the bucket directory "+b.dir+"; traffic is unaffected", err)
+	}
+	return err
 }
 
 func writeBlob(ctx context.Context, root *os.Root, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
