@@ -43,6 +43,9 @@ func (ls *leaderState) signalMismatches(service string) (out []SignalMismatch, n
 	if !longEnough {
 		return out, false
 	}
+	if !ls.probes.EverHadProbers() { // probers are optional where self-reports replace them
+		declared = ls.settings.effectiveContract(service).Profile
+	}
 	for _, signal := range declared.Without(seen).SignalNames() {
 		if text := missingEvidenceText[signal]; text != "" {
 			out = append(out, SignalMismatch{signal, text})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
@@ -48,7 +49,8 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 	}{
 		"profile matches":         {profile(false, true, true), true, "", ""},
 		"no traffic":              {profile(false, true, true), false, "", "no requests were reported: the service is idle"},
-		"missing probes":          {profile(true, true, false), false, "s probes", "expects probes, but no results were received: start a prober"},
+		"probers are optional":    {profile(true, true, false), false, "", ""},
+		"missing probes":          {profile(true, false, true), true, "s probes, s self", "expects probes, but no results were received: start a prober"},
 		"undeclared self-reports": {profile(false, false, true), true, "s self", "set profile.self to true"},
 		"undeclared outcomes":     {profile(false, true, false), true, "s outcomes", "set profile.outcomes to true"},
 	} {
@@ -71,6 +73,26 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestProfileMismatch_ProberStopsReporting(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(1)
+		l := r.startLeader()
+		defer l.stop()
+		synctest.Wait()
+		stream, err := l.ConnectProber("p", "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		stream.Close()
+		for _, wait := range []time.Duration{time.Minute, scheduler.ForgetAfter + time.Minute} {
+			time.Sleep(wait)
+			if classes, _ := r.mismatches(l); classes != "s probes" {
+				t.Errorf("mismatches after another %s = %q, want probes", wait, classes)
+			}
+		}
+	})
 }
 
 func TestProfileMismatch_NoneDuringGracePeriod(t *testing.T) {

@@ -300,5 +300,9 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 // HasProbers reports whether any prober is registered, even if it is currently unreachable.
 func (sc *Scheduler) HasProbers() bool { return sc.hasProbers }
 
+// EverHadProbers reports whether a prober has ever joined the cluster. The record of the newest one
+// is kept even after it expires.
+func (sc *Scheduler) EverHadProbers() bool { return len(sc.probers) > 0 }
+
 // AllUnreachable reports whether there are probers and none of them is reachable.
 func (sc *Scheduler) AllUnreachable() bool { return sc.noProberReachable }
