@@ -13,8 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-const thisProgram = "/proc/self/exe"
-
 // toolPath returns the path of a program on the host, or "" if it is not installed. Debian puts runc
 // in /usr/sbin, which is not in an ordinary user's PATH.
 func toolPath(name string) string {
@@ -62,7 +60,7 @@ func hostCommand(ref driver.Ref, args ...string) shim.Command {
 func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 	input, err := json.Marshal(b)
 	creator := hostCommand(spec.Ref, creatorName)
-	creator.Path, creator.Input, creator.Cgroups = thisProgram, input, spec.Cgroups
+	creator.Path, creator.Input, creator.Cgroups = shim.ThisProgram, input, spec.Cgroups
 	steps := []shim.Step{
 		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal, Init: true},
 	}
@@ -71,7 +69,7 @@ func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 			"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
 		inbound := hostCommand(spec.Ref, portforward.Args(
 			spec.Addr.String(), b.Network.address().String(), nsenterCommand(b.IDs, shim.MainPID, "--net"))...)
-		inbound.Path = thisProgram
+		inbound.Path = shim.ThisProgram
 		log := bundlePath(spec.StateDir, fileNetworkLog)
 		steps = append(steps,
 			shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log},

@@ -28,6 +28,7 @@ import (
 // child of the shim.
 const (
 	creatorName = "fairlead-container"
+	reportFD    = 3
 	inputFD     = 4
 )
 
@@ -61,8 +62,9 @@ func init() {
 	}
 }
 
-// runCreator returns the creator's exit code. It leaves any error in fileError.
+// runCreator returns the creator's exit code. It writes any error to reportFD.
 func runCreator() int {
+	syscall.CloseOnExec(reportFD)
 	var b bundle
 	input := os.NewFile(inputFD, "bundle")
 	err := cmp.Or(json.NewDecoder(input).Decode(&b), input.Close())
@@ -72,7 +74,8 @@ func runCreator() int {
 	if err == nil {
 		return 0
 	}
-	if writeJSON(fileError, errcode.Error{Code: errcode.CodeOf(err), Message: err.Error()}) != nil {
+	report := errcode.Error{Code: errcode.CodeOf(err), Message: err.Error()}
+	if json.NewEncoder(os.NewFile(reportFD, "report")).Encode(report) != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
 	return 1
@@ -159,30 +162,43 @@ func (b *bundle) setSeccomp() error {
 }
 
 // runcCreate passes the configuration to runc in memory, through a link to an inherited descriptor.
+// The log is also in memory, so that the cause of a failure is known on a full disk.
 func (b *bundle) runcCreate() error {
-	fd, err := unix.MemfdCreate("config.json", unix.MFD_CLOEXEC)
+	config, err := newMemoryFile("config.json")
 	if err != nil {
-		return os.NewSyscallError("memfd_create", err)
+		return err
 	}
-	config := os.NewFile(uintptr(fd), "config.json")
 	defer config.Close()
+	log, err := newMemoryFile("runc.log")
+	if err != nil {
+		return err
+	}
+	defer log.Close()
 	if err := cmp.Or(json.NewEncoder(config).Encode(b.Spec), os.Symlink("/proc/self/fd/3", "config.json")); err != nil {
 		return err
 	}
 	args := slices.Concat(b.Runc, []string{
-		"--log", fileRuncLog, "--log-format", "json", "create", "--no-new-keyring", "--pid-file", filePID, b.ID,
+		"--log", "/proc/self/fd/4", "--log-format", "json", "create", "--no-new-keyring", "--pid-file", filePID, b.ID,
 	})
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{config}
+	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{config, log}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("cannot create the container: %s", cmp.Or(lastRuncMessage(), err.Error()))
+		return fmt.Errorf("cannot create the container: %s", cmp.Or(lastRuncMessage(log), err.Error()))
 	}
 	return nil
 }
 
+func newMemoryFile(name string) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("memfd_create", err)
+	}
+	return os.NewFile(uintptr(fd), name), nil
+}
+
 // lastRuncMessage returns the last message in runc's log, or "" if there is none.
-func lastRuncMessage() string {
-	log, _ := os.ReadFile(fileRuncLog)
+func lastRuncMessage(r io.Reader) string {
+	log, _ := io.ReadAll(r)
 	var entry struct{ Msg string }
 	for line := range bytes.Lines(log) {
 		_ = json.Unmarshal(line, &entry) // a malformed line leaves the previous message

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -21,6 +22,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -33,13 +36,11 @@ const (
 	dirUpper       = "upper" // the writable layer
 	dirWork        = "work"  // used by overlayfs
 	dirRunc        = "runc"
-	fileError      = "error.json"
 	fileHostname   = "hostname"
 	fileHosts      = "hosts"
 	filePID        = "pid"
 	fileProcess    = "process.json" // the main process's settings, without arguments and environment
 	fileResolvConf = "resolv.conf"
-	fileRuncLog    = "runc.log"
 	fileNetworkLog = "network.log"
 )
 
@@ -138,14 +139,29 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 }
 
 // startError returns the cause of a failed start. The shim knows only which step failed.
-func startError(stateDir string, shimErr error) error {
-	if cause := new(errcode.Error); readJSON(bundlePath(stateDir, fileError), cause) == nil {
-		return cause
+func startError(stateDir string, err error) error {
+	reported := new(errcode.Error)
+	if failure, ok := errors.AsType[*shim.Failure](err); ok && json.Unmarshal(failure.Report, reported) == nil {
+		err = reported
+	} else if log, _ := os.ReadFile(bundlePath(stateDir, fileNetworkLog)); len(log) > 0 {
+		err = fmt.Errorf("%w; output of the last network helper: %.500q", err, bytes.TrimSpace(log))
 	}
-	if log, _ := os.ReadFile(bundlePath(stateDir, fileNetworkLog)); len(log) > 0 {
-		return fmt.Errorf("%w; output of the last network helper: %.500q", shimErr, bytes.TrimSpace(log))
+	// Other programs return no error number, and their output is lost on a full disk.
+	if reported.Code == errcode.Exhausted || reported.Code != errcode.Invalid && isNearlyFull(stateDir) {
+		return errcode.New(errcode.Exhausted, "", "%w: %s", statedir.ErrDiskFull, err.Error())
 	}
-	return shimErr
+	return err
+}
+
+// isNearlyFull reports whether the disk of dir is full, except for the little space that a failed
+// program may have released.
+func isNearlyFull(dir string) bool {
+	const minBytes, minInodes = 256 << 10, 16
+	var disk syscall.Statfs_t
+	if syscall.Statfs(dir, &disk) != nil {
+		return false
+	}
+	return disk.Blocks > 0 && int64(disk.Bavail)*disk.Bsize < minBytes || disk.Files > 0 && disk.Ffree < minInodes
 }
 
 // Adopt implements [driver.Driver].

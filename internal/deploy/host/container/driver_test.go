@@ -59,8 +59,12 @@ type testContainer struct {
 }
 
 func newContainer(t *testing.T, d *Driver, tmpl service.Template, command ...string) *testContainer {
+	return newContainerIn(t, t.TempDir(), d, tmpl, command...)
+}
+
+func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Template, command ...string) *testContainer {
 	tmpl.Command = command
-	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: t.TempDir()}
+	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: stateDir}
 	t.Cleanup(func() {
 		inst, err := d.Adopt(ref)
 		must(t, err)

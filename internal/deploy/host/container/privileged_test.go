@@ -4,6 +4,7 @@ package container
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,7 +20,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
@@ -92,6 +95,37 @@ func TestMemoryLimit(t *testing.T) {
 	c.start().wantExit(0, syscall.SIGKILL)
 	if !group.OOMKilled() || !strings.Contains(c.log(), fmt.Sprint(32<<20)) {
 		t.Errorf("OOMKilled = %t, log = %q; want a kill, and the limit in the log", group.OOMKilled(), c.log())
+	}
+}
+
+// The start is repeated with more and more free space, so that each of its writes fails in turn.
+func TestStart_ReportsFullDisk(t *testing.T) {
+	if os.Getenv("FAIRLEAD_PRIVATE_MOUNTS") == "" {
+		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "FAIRLEAD_PRIVATE_MOUNTS=1")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	d, tmpl := newDriver(t, imagetest.Nginx(t))
+	for pages, started := 1, false; !started && !t.Failed(); pages++ {
+		t.Run(fmt.Sprint(pages, " pages"), func(t *testing.T) {
+			disk := t.TempDir()
+			must(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprint("nr_blocks=", pages)))
+			t.Cleanup(func() { must(t, syscall.Unmount(disk, syscall.MNT_DETACH)) })
+			c := newContainerIn(t, disk, d, tmpl, "sleep", "700")
+			_, err := d.Start(t.Context(), c.spec)
+			if started = err == nil; started && pages > 1 {
+				return
+			}
+			// runc omits the error number from some of its messages.
+			hasCause := strings.Contains(fmt.Sprint(err), syscall.ENOSPC.Error()) || strings.Contains(fmt.Sprint(err), "runc create")
+			if !errors.Is(err, statedir.ErrDiskFull) || errors.Is(err, errcode.Invalid) || !hasCause {
+				t.Errorf("Start = %v, want a full disk and the write that failed", err)
+			}
+		})
 	}
 }
 

@@ -38,14 +38,13 @@ func startShim(ref driver.Ref) (*os.Process, *shimConn, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	// /proc/self/exe remains this version of the program after its file is replaced or deleted.
-	child, err := os.StartProcess("/proc/self/exe", []string{shim.Name, ref.ID}, &os.ProcAttr{
+	child, err := os.StartProcess(shim.ThisProgram, []string{shim.Name, ref.ID}, &os.ProcAttr{
 		Dir: "/", Env: []string{"GOMAXPROCS=1", "GOGC=25"}, Files: []*os.File{r, w, w, listener},
 		Sys: &syscall.SysProcAttr{Setsid: true},
 	})
 	if err != nil {
 		conn.Close()
-		return nil, nil, err
+		return nil, nil, cmp.Or(errors.Unwrap(err), err) // without the path, which means nothing to users
 	}
 	return child, conn, nil
 }

@@ -47,6 +47,18 @@ type Command struct {
 	Input []byte
 }
 
+// ThisProgram is a path to the running version of the program, even after its file is replaced or
+// deleted.
+const ThisProgram = "/proc/self/exe"
+
+// name identifies the command in messages.
+func (c Command) name() string {
+	if c.Path == ThisProgram {
+		return c.Args[0]
+	}
+	return c.Path
+}
+
 // Role is the purpose of a [Step].
 type Role int
 
@@ -64,7 +76,8 @@ type Step struct {
 	Command
 	Role Role
 	// PIDFile, if set, means that the command exits successfully after writing the ID of a descendant
-	// to this file. Role and Cgroups then apply to that descendant.
+	// to this file. Role and Cgroups then apply to that descendant. The command can write
+	// [Failure.Report] to file descriptor 3; a failure is reported once that is closed.
 	PIDFile string
 	// AwaitReady delays the next step until the command writes to file descriptor 3.
 	AwaitReady bool
@@ -108,6 +121,8 @@ type Failure struct {
 	Message string
 	// BadCommand is set if the command is at fault, rather than the machine.
 	BadCommand bool
+	// Report is what a failed step with a PIDFile wrote to file descriptor 3.
+	Report []byte
 }
 
 func (f *Failure) Error() string { return f.Message }

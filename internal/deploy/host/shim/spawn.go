@@ -65,10 +65,10 @@ func forkExec(cmd Command, attr *syscall.ProcAttr) (int, error) {
 		case errors.Is(err, syscall.ETXTBSY) && wait < time.Second:
 			time.Sleep(wait)
 		case errors.Is(err, syscall.EPERM) && attr.Sys.Ptrace:
-			return 0, fmt.Errorf("cannot start %s with resource limits, which need ptrace: %w", cmd.Path, err)
+			return 0, fmt.Errorf("cannot start %s with resource limits, which need ptrace: %w", cmd.name(), err)
 		default:
 			shortage := errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
-			return 0, &Failure{Message: fmt.Sprintf("cannot start %s: %v", cmd.Path, err), BadCommand: !shortage}
+			return 0, &Failure{Message: fmt.Sprintf("cannot start %s: %v", cmd.name(), err), BadCommand: !shortage}
 		}
 	}
 }

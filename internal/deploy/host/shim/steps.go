@@ -3,6 +3,7 @@ package shim
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"strings"
@@ -57,13 +58,7 @@ func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitS
 	if step.PIDFile == "" {
 		return s.spawnStep(step, deadline)
 	}
-	parent := step
-	parent.Cgroups = nil
-	_, exited, err := s.spawnStep(parent, deadline)
-	if err != nil {
-		return 0, nil, err
-	}
-	if err := awaitSuccess(step, exited, deadline); err != nil {
+	if err := s.runParent(step, deadline); err != nil {
 		return 0, nil, err
 	}
 	text, err := os.ReadFile(step.PIDFile)
@@ -71,32 +66,65 @@ func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitS
 		return 0, nil, err
 	}
 	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-	if exited = s.children.follow(pid); exited == nil {
-		return 0, nil, fmt.Errorf("the process that %s started is not running", step.Path)
+	exited := s.children.follow(pid)
+	if exited == nil {
+		return 0, nil, fmt.Errorf("the process that %s started is not running", step.name())
 	}
 	return pid, exited, joinCgroups(pid, step.Cgroups)
 }
 
+// runParent runs the command of a step that has a PIDFile. Its report is passed through a pipe, which
+// also works on a full disk.
+func (s *shim) runParent(step Step, deadline time.Time) error {
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	step.Cgroups = nil
+	_, exited, err := s.spawnWithOutput(step, w.Fd())
+	w.Close()
+	if err != nil {
+		return err
+	}
+	_ = r.SetReadDeadline(deadline) // pipes support deadlines
+	report := make(chan []byte, 1)
+	go func() {
+		data, _ := io.ReadAll(r) // the report is optional
+		report <- data
+	}()
+	if err := awaitSuccess(step, exited, deadline); err != nil {
+		failure := asFailure(err)
+		failure.Report = <-report
+		return failure
+	}
+	return nil
+}
+
+// spawnWithOutput starts a step's command with extraFD as its file descriptor 3.
+func (s *shim) spawnWithOutput(step Step, extraFD uintptr) (int, <-chan syscall.WaitStatus, error) {
+	if step.OutputPath == "" {
+		return s.children.spawn(step.Command, outputWriteFD, extraFD)
+	}
+	f, err := os.Create(step.OutputPath)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer f.Close()
+	return s.children.spawn(step.Command, f.Fd(), extraFD)
+}
+
 // spawnStep starts a step's command with its extra file descriptors, and waits until it is ready.
 func (s *shim) spawnStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
-	outputFD := uintptr(outputWriteFD)
-	if step.OutputPath != "" {
-		f, err := os.Create(step.OutputPath)
-		if err != nil {
-			return 0, nil, err
-		}
-		defer f.Close()
-		outputFD = f.Fd()
-	}
 	if !step.AwaitReady {
-		return s.children.spawn(step.Command, outputFD, closedFD)
+		return s.spawnWithOutput(step, closedFD)
 	}
 	ready, w, err := os.Pipe()
 	if err != nil {
 		return 0, nil, err
 	}
 	defer ready.Close()
-	pid, exited, err := s.children.spawn(step.Command, outputFD, w.Fd())
+	pid, exited, err := s.spawnWithOutput(step, w.Fd())
 	w.Close()
 	if err != nil {
 		return 0, nil, err
@@ -112,11 +140,11 @@ func awaitSuccess(step Step, exited <-chan syscall.WaitStatus, deadline time.Tim
 	select {
 	case status := <-exited:
 		if status != 0 {
-			return &Failure{Message: fmt.Sprintf("%s failed with code %d", step.Path, Code(status)), BadCommand: true}
+			return &Failure{Message: fmt.Sprintf("%s failed with code %d", step.name(), Code(status)), BadCommand: true}
 		}
 		return nil
 	case <-time.After(time.Until(deadline)):
-		return fmt.Errorf("%s did not finish within %s", step.Path, StartTimeout)
+		return fmt.Errorf("%s did not finish within %s", step.name(), StartTimeout)
 	}
 }
 

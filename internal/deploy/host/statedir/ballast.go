@@ -30,9 +30,13 @@ type Ballast struct {
 	fillErr error // why the ballast is below its full size, or nil
 }
 
+// ErrDiskFull marks an error as caused by a full disk, even if it came from another process and so
+// has no error number.
+var ErrDiskFull = errors.New("the disk is full")
+
 // IsDiskFull reports whether err was caused by a full disk or an exceeded quota.
 func IsDiskFull(err error) bool {
-	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
+	return errors.Is(err, ErrDiskFull) || errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
 }
 
 // retryWhileFull calls write. Each time the disk is full, it frees some reserved space and retries.

@@ -3,6 +3,7 @@ package userns
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -60,6 +61,7 @@ func (m Mapping) start(cmd *exec.Cmd) (io.WriteCloser, error) {
 	}
 	cmd.SysProcAttr = m.processAttributes()
 	if err := cmd.Start(); err != nil {
+		err = cmp.Or(errors.Unwrap(err), err) // without the path, which means nothing to users
 		return nil, fmt.Errorf("cannot create namespaces (containers need root or unprivileged user namespaces): %w", err)
 	}
 	if m.UIDs.Count == 0 {
