@@ -69,8 +69,17 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
 		return driver.SocketState{Listening: true}
 	}
-	if diagnose && !state.Listening && inst.bundle.Network.private() {
-		state.Detail = cmp.Or(inst.bundle.Network.diagnose(inst.NamespaceListeners()), state.Detail)
+	if state.Listening {
+		return state
+	}
+	// The advice in state.Detail is meant for programs that run on the host.
+	switch network := inst.bundle.Network; {
+	case state.OtherListener.IsValid():
+		state.Detail = wrongPortMessage(state.OtherListener, int(addr.Port()))
+	case network.private() && diagnose:
+		state.Detail = cmp.Or(network.diagnose(inst.NamespaceListeners()), state.Detail)
+	case network.private() && !state.Unknown:
+		state.Detail = "" // the caller keeps the last diagnosis
 	}
 	return state
 }

@@ -61,9 +61,13 @@ func (n network) diagnose(listeners []netip.AddrPort) string {
 	case i >= 0 && listeners[i].Addr().IsLoopback():
 		return fmt.Sprintf("listens on %s only; bind to 0.0.0.0", listeners[i])
 	case i < 0 && len(listeners) > 0:
-		return fmt.Sprintf("listens on %s, not on port %d; deploy with --port %d", listeners[0], n.Port, listeners[0].Port())
+		return wrongPortMessage(listeners[0], n.Port)
 	}
 	return ""
+}
+
+func wrongPortMessage(listener netip.AddrPort, want int) string {
+	return fmt.Sprintf("listens on %s, not on port %d; deploy with --port %d", listener, want, listener.Port())
 }
 
 // check returns an error if this host cannot provide the network.

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"os/exec"
 	"slices"
@@ -24,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestDriver_PrivateNetwork(t *testing.T) {
@@ -68,6 +70,24 @@ func TestDriver_PrivateNetwork(t *testing.T) {
 			c.wantExit(0, syscall.SIGKILL)
 		}
 	})
+}
+
+func TestDriver_WrongPortAdvice(t *testing.T) {
+	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
+	for name, declared := range map[string]int{"private network": 81, "host network": 0} {
+		t.Run(name, func(t *testing.T) {
+			actual := netip.MustParseAddrPort(porttest.Free(t)).Port()
+			tmpl.Container.Port = declared
+			c := newContainer(t, d, tmpl, "httpd", "-f", "-p", fmt.Sprint(actual)).start()
+			advice := fmt.Sprint("--port ", actual)
+			c.await(func() bool { return strings.Contains(c.CheckListening(true).Detail, fmt.Sprint(":", actual)) })
+			for _, diagnose := range []bool{true, false} {
+				if got := c.CheckListening(diagnose).Detail; !strings.HasSuffix(got, advice) && (diagnose || got != "") {
+					t.Errorf("CheckListening(%t) = %q, want the advice %q", diagnose, got, advice)
+				}
+			}
+		})
+	}
 }
 
 func download(url string) (string, error) {

@@ -101,6 +101,8 @@ type SocketState struct {
 	Detail    string // why the instance cannot serve; may be empty if no diagnosis was requested
 	Unknown   bool   // the sockets could not be listed
 	Suspended bool   // the listening process is paused by SIGSTOP or a debugger
+	// OtherListener is an address on which the instance listens, if it uses only other ports.
+	OtherListener netip.AddrPort
 }
 
 // ExecResult is the result of [Instance.Exec].

@@ -32,7 +32,7 @@ func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.Soc
 			return driver.SocketState{Detail: err.Error(), Unknown: true}
 		}
 		if inst.socket = match.socket; match.socket == nil {
-			return driver.SocketState{Detail: match.detail}
+			return driver.SocketState{Detail: match.detail, OtherListener: match.other}
 		}
 	}
 	s := driver.SocketState{Listening: true}
@@ -79,6 +79,7 @@ func (inst *Instance) HasHiddenSocket(addr netip.AddrPort) bool {
 type socketMatch struct {
 	socket *instanceSocket
 	detail string
+	other  netip.AddrPort // see [driver.SocketState.OtherListener]
 }
 
 // instanceSocket is an instance's listening socket. It is open while fdPath links to inode.
@@ -159,6 +160,9 @@ func matchSockets(listeners []listener, fdPaths map[uint64]string, wantAddr neti
 	r, detail := matchListeners(addrs, wantAddr)
 	if r == maybeReachable && !accepts(wantAddr) {
 		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", wantAddr.Port(), wildcardAddress(wantAddr.Addr()), wantAddr.Addr())
+	}
+	if len(addrs) > 0 && socket.fdPath == "" {
+		return socketMatch{detail: detail, other: addrs[0]}
 	}
 	if r == unreachable {
 		return socketMatch{detail: detail}
