@@ -125,6 +125,18 @@ func TestGRPC_StatusIsForwardedAndCounted(t *testing.T) {
 	until(t, "the outcomes are reported", func() bool { return w.counts("a") == [3]uint32{2, 4, 0} })
 }
 
+func TestGRPC_HeaderIsForwardedBeforeAnyMessage(t *testing.T) {
+	r := newFixture(t)
+	r.serveGRPC(func(s grpc.ServerStream) error {
+		s.SendHeader(metadata.Pairs("session", "1"))
+		return echoMessages(s)
+	})
+	header, err := r.call(t.Context(), "hello.localhost", bidirectional).Header()
+	if !slices.Equal(header["session"], []string{"1"}) {
+		t.Errorf("header = %v, %v", header, err)
+	}
+}
+
 func TestGRPC_GatewayErrorsAreStatuses(t *testing.T) {
 	for _, tc := range []struct {
 		host, protocol, reason string
