@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,19 @@ type clientConn struct {
 	*net.TCPConn
 	// uploading is set if the response ended before the request body did.
 	uploading atomic.Bool
+	streams   atomic.Int32 // HTTP/2 requests in progress
+}
+
+// smallWrite is the size in bytes below which a write's cost is mostly the system call.
+const smallWrite = 1 << 10
+
+// Write yields before a small write to a connection with several streams. net/http flushes whenever
+// it has no more frames, so this lets the other streams' frames accumulate and share the next write.
+func (c *clientConn) Write(p []byte) (int, error) {
+	if len(p) < smallWrite && c.streams.Load() > 1 {
+		runtime.Gosched()
+	}
+	return c.TCPConn.Write(p)
 }
 
 // Close first discards an unfinished upload, for up to lingerTimeout. Closing a socket with unread

@@ -46,6 +46,10 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	defer g.inflight.RUnlock()
+	if c, ok := r.Context().Value(clientConnKey{}).(*clientConn); ok && r.ProtoMajor == 2 {
+		c.streams.Add(1)
+		defer c.streams.Add(-1)
+	}
 	x := &exchange{g: g, w: w, r: r, start: time.Now()}
 	x.body.x, x.interim.x, x.entry.UserData = x, x, &x.entry
 	x.info = inspectRequest(r, x.start)
