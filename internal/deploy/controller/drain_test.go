@@ -434,3 +434,33 @@ func TestRestart_FailedMoveKeepsTheOriginalInstance(t *testing.T) {
 		})
 	}
 }
+
+func TestDrain_WaitsOnlyForReplacements(t *testing.T) {
+	// Slot 0 is on host a and slot 1 on host b. Slot 2 replaces slot 0.
+	for failing, wantMoved := range map[string]bool{"hello-00001.1": true, "hello-00001.2": false} {
+		t.Run(failing, func(t *testing.T) {
+			withCluster(t, 2, func(r *fixture) {
+				r.start(options{})
+				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+				r.awaitServing(20*time.Second, "hello", "hello-00001")
+				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					if a.Slot == failing {
+						return hosttest.Behaviour{ExitAfter: time.Millisecond, NeverListens: true}
+					}
+					return hosttest.Behaviour{}
+				})
+				for _, i := range r.live("hello-00001") {
+					if i.Slot == failing {
+						r.hosts.Kill(i.ID)
+					}
+				}
+				time.Sleep(time.Minute)
+				r.hosts.StartShutdown("a")
+				time.Sleep(5 * time.Minute)
+				if moved := r.liveOn("a", "hello-00001") == 0; moved != wantMoved {
+					t.Errorf("moved off host a = %t, want %t\n%s", moved, wantMoved, r.dump())
+				}
+			})
+		})
+	}
+}

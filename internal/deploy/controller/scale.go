@@ -111,13 +111,6 @@ func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 	return true, nil
 }
 
-// slotsToAwait returns the slots whose instances must be ready before scaling finishes. It skips
-// hosts that are draining or cut off from the control plane.
-func slotsToAwait(rev service.Revision, w *service.ClusterState) []service.Slot {
-	cutOff := rev.SlotsOnPartitionedHosts(w)
-	return slices.DeleteFunc(slices.Clone(rev.SlotsStayingInPlace(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
-}
-
 func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
 		if err := sc.op.awaitFirstReports(ctx, r, rev.Value.Slots); err != nil {
@@ -127,7 +120,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		if err := sc.starter.pullAndAssign(ctx, r, rev.Value, rev.Value.MissingSlots(w)); err != nil {
 			return err
 		}
-		if err := sc.readiness.awaitReady(ctx, r, slotsToAwait(rev.Value, w), sc.readiness.newHealthTracker(rev.Value, 0, true), rev.Value.Template.EffectiveReadyTimeout()); err != nil {
+		if err := sc.readiness.awaitReady(ctx, r, sc.op.snapshot().SlotsToAwait(rev.Value, w), sc.readiness.newHealthTracker(rev.Value, 0, true), rev.Value.Template.EffectiveReadyTimeout()); err != nil {
 			return err
 		}
 	}
@@ -139,7 +132,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	w := sc.op.clusterState()
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
-		slots := slotsToAwait(rev.Value, w)
+		slots := sc.op.snapshot().SlotsToAwait(rev.Value, w)
 		if n, _ := sc.readiness.newHealthTracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
 			return false, nil
 		}

@@ -89,6 +89,26 @@ func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
 	return r, err
 }
 
+// SlotsToAwait returns the slots of r that must be ready before scaling finishes. It omits those on
+// hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
+// did not add, because they may never recover, unless a live instance is being scaled away.
+func (s *Snapshot) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
+	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
+	losesCapacity := slices.ContainsFunc(r.Leaving, func(slot Slot) bool {
+		return slices.Contains(r.AwaitingReplacement, slot.ID) && cs.Hosts[slot.Host].Reachable() && !r.slotDown(slot, cs)
+	})
+	if !losesCapacity && !r.Exclusive() {
+		// Added slots come last. This count may be too high, which only waits for more.
+		added := len(r.Slots) - len(staying) + len(r.AwaitingReplacement) + max(len(staying)-s.Catalog.Value.Instances, 0)
+		skip = append(skip, filter(staying[:max(len(staying)-added, 0)], func(slot Slot) bool {
+			return r.slotDown(slot, cs) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
+				return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
+			})
+		})...)
+	}
+	return filter(staying, func(slot Slot) bool { return !slices.Contains(skip, slot) })
+}
+
 // EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
 func (r Revision) EvictDraining(n int, cs *ClusterState) Revision {
 	drains := r.SlotsOnDrainingHosts(cs)
