@@ -71,6 +71,7 @@ const (
 	maxBackoff            = 30 * time.Second
 	maxBatchSize          = 100 // writes per commit
 	hostRetryDelay        = 100 * time.Millisecond
+	maxHostRetryDelay     = time.Second
 )
 
 // Controller reconciles deployments while its replica is the leader; see [Controller.Task].

@@ -32,6 +32,7 @@ type starter struct {
 // Outside a saga run (r is nil), it tries only once.
 func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTimeout time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
+	var delay time.Duration
 	for {
 		err := st.sendOnce(ctx, r, attemptTimeout, command)
 		if r == nil || !isRetryable(err) || ctx.Err() != nil {
@@ -42,7 +43,8 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTi
 		} else if !time.Now().Before(deadline) {
 			return err
 		}
-		retry.Sleep(ctx, hostRetryDelay)
+		delay = retry.Double(delay, hostRetryDelay, maxHostRetryDelay)
+		retry.Sleep(ctx, delay)
 		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.clusterState().Hosts[host].Reachable(), 0, nil })
 		if errors.Is(waitErr, errWaitTimeout) {
 			return err

@@ -155,13 +155,17 @@ func classify(err error) error {
 				"create or correct it with `fairlead secret set-registry NAME`",
 		}
 	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok { // a retry would not help
+		return &errcode.Error{
+			Code: errcode.Invalid, Reason: ReasonUnreachable, Message: err.Error(),
+			Hint: "the registry's certificate must match its name, and its CA must be in the system's trust store; " +
+				"restart Fairlead after changing that store",
+		}
+	}
 	return &errcode.Error{Code: errcode.Unavailable, Reason: ReasonUnreachable, Message: err.Error(), Hint: unreachableHint(err)}
 }
 
 func unreachableHint(err error) string {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "the registry's certificate must match its name, and its CA must be in the system's trust store"
-	}
 	if errors.Is(err, http.ErrSchemeMismatch) || errors.Is(err, errPlainHTTP) {
 		return "if the registry has no TLS, start the control plane and hosts with --insecure-registry"
 	}
