@@ -203,7 +203,7 @@ func (s *state) status(now time.Time) Status {
 }
 
 func (s *state) closedPortStatus(closedFor time.Duration) (st Status) {
-	port := int(s.cfg.Addr.Port())
+	port := cmp.Or(s.cfg.Template.Container.Port, int(s.cfg.Addr.Port()))
 	st.Detail = fmt.Sprintf("no longer listens on its PORT %d (last seen listening %.0fs ago)", port, closedFor.Seconds())
 	if d := s.socket.Detail; d != "" && d != process.NotListeningMessage(port) {
 		st.Detail += "; " + d

@@ -156,7 +156,11 @@ func (c *Cache) lookup(digest string) (Image, error) {
 	return img, os.Chtimes(c.path(dirImages, digest), time.Time{}, time.Now())
 }
 
+// layerInfo returns a cached layer's description. It fails if the layer or its directory is missing.
 func (c *Cache) layerInfo(digest string) (layerInfo, error) {
+	if _, err := os.Lstat(c.path(dirLayers, digest, layerFS)); err != nil {
+		return layerInfo{}, err
+	}
 	return readJSON[layerInfo](c.path(dirLayers, digest, layerMeta))
 }
 

@@ -174,6 +174,17 @@ func TestGet_FetchesUnsyncedLayerAgainAfterCrash(t *testing.T) {
 	}
 }
 
+func TestGet_FetchesDeletedLayerAgain(t *testing.T) {
+	f := newFixture(t)
+	ref := f.push(fileLayer("content"))
+	if err := os.RemoveAll(f.get(ref, nil).Layers[0]); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(filepath.Join(f.get(ref, nil).Layers[0], "file")); string(got) != "content" {
+		t.Errorf("file = %q, %v; want its content", got, err)
+	}
+}
+
 func TestGet_LayerCannotEscape(t *testing.T) {
 	f := newFixture(t)
 	outside := t.TempDir()
