@@ -259,7 +259,7 @@ func (f requestFlags) apply(t *service.Template) {
 
 type replacementFlags struct {
 	ReadyTimeout *time.Duration `name:"ready-timeout" placeholder:"D" help:"Maximum time for the new revision to become ready. Default: 60s, or longer if the startup probe allows it."`
-	Drain        *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish after traffic moves to another revision. Default: 30s."`
+	Drain        *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish when an instance is stopped. After a deploy, that happens when the old revision leaves standby. Default: 30s."`
 	GracePeriod  *time.Duration `name:"grace-period" placeholder:"D" help:"Time from SIGTERM to SIGKILL when an instance stops. Default: 10s."`
 	Handover     *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
 }
