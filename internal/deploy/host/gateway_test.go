@@ -331,20 +331,25 @@ func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestCredits_SuspendedAfterConnectionRefused(t *testing.T) {
+	const interval = 500 * time.Millisecond
 	g := startGateway(t, "one")
-	r := startHost(t)
+	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.CheckInterval = interval })
 	r.setGateways(t, g)
 	r.assign(t, tenCreditTemplate())
 	inst := r.awaitLive(t)
 	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
-	g.mu.Lock()
-	g.balances[inst.GetId()] = 0
-	g.mu.Unlock()
-	refused := time.Now()
-	g.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: inst.GetId(), Credits: 10, Reason: "connection refused"}}})
-	waitFor(t, "credits again", func() bool { return g.balance(inst.GetId()) == 10 })
-	if took := time.Since(refused); took < 100*time.Millisecond {
-		t.Errorf("granted again after %v, before the next readiness check", took)
+	// Each grant needs its own periodic check. The first three checks can be in progress, overdue and
+	// just due, but the fourth is a whole interval later.
+	start := time.Now()
+	for range 4 {
+		g.mu.Lock()
+		g.balances[inst.GetId()] = 0
+		g.mu.Unlock()
+		g.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: inst.GetId(), Credits: 10, Reason: "connection refused"}}})
+		waitFor(t, "credits again", func() bool { return g.balance(inst.GetId()) == 10 })
+	}
+	if took := time.Since(start); took < interval {
+		t.Errorf("granted four times in %v, without waiting for readiness checks", took)
 	}
 }
 
