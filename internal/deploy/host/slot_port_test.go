@@ -29,11 +29,7 @@ func (r *fixture) awaitSuccessor(t *testing.T, previous *pb.InstanceReport) *pb.
 
 func TestSlot_KeepsItsPort(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
-	quick := func(c *host.Config) {
-		c.Timing.InitialBackoff, c.Timing.NotListeningTimeout = time.Millisecond, time.Millisecond
-		c.Timing.CheckInterval = 20 * time.Millisecond
-	}
-	r := startHostIn(t, dir, quick)
+	r := startHostIn(t, dir, nil)
 	r.assign(t, hosttest.TemplateOf(hosttest.ClosesListener))
 	current := r.awaitLive(t)
 	check := func(after string) {
@@ -50,12 +46,15 @@ func TestSlot_KeepsItsPort(t *testing.T) {
 	crash(t, current)
 	check("a crash")
 
+	// The timeout is shortened only now, because it would mistake a dying process for a closed listener.
+	r.shutdown(t)
+	r = startHostIn(t, dir, func(c *host.Config) {
+		c.Timing.NotListeningTimeout, c.Timing.CheckInterval = time.Millisecond, 20*time.Millisecond
+	})
+	check("a host restart")
+
 	get(t, current.GetAddress(), "/close")
 	check("the listener closed")
-
-	r.shutdown(t)
-	r = startHostIn(t, dir, quick)
-	check("a host restart")
 }
 
 func TestSlot_GetsNewPortWhenItsPortIsTaken(t *testing.T) {
