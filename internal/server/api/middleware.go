@@ -157,6 +157,8 @@ func WithErrorCode(err error) error {
 		return errcode.Wrap(errcode.Unavailable, "", err)
 	case errors.Is(err, store.ErrUnknown):
 		return errcode.Wrap(errcode.Unknown, "run `fairlead get` to check whether the change was applied, and retry if it was not", err)
+	case errors.Is(err, store.ErrUnavailable): // checked after ErrUnknown, which it may accompany
+		return errcode.Wrap(errcode.Unavailable, "retry once the database is back; traffic is unaffected", err)
 	case store.AsConflict(err) != nil:
 		return errcode.Wrap(errcode.Conflict, "retry the command", err)
 	}

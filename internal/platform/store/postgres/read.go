@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -40,6 +42,9 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 		return store.ErrClosed
 	case ctx.Err() != nil:
 		return ctx.Err()
+	}
+	if pgErr, _ := errors.AsType[*pgconn.PgError](err); isUnavailable(err, pgErr) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err
 }

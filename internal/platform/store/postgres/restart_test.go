@@ -147,7 +147,7 @@ func TestApply_ServerDownWritesNothing(t *testing.T) {
 	if a.err == nil || errors.Is(a.err, store.ErrUnknown) || !strings.Contains(a.err.Error(), errNothingWritten.Error()) {
 		t.Fatalf("got %v", a.err)
 	}
-	if _, err := s.Get(testContext(t), putRequest("a").Writes[0].Key); err == nil || errors.Is(err, store.ErrNotFound) {
+	if _, err := s.Get(testContext(t), putRequest("a").Writes[0].Key); !errors.Is(err, store.ErrUnavailable) {
 		t.Fatalf("got %v", err)
 	}
 	if _, err := Open(testContext(t), Options{URL: server.URL}); err == nil {
