@@ -85,8 +85,11 @@ type ReportOutcomesRequest struct {
 	Rows     []*InstanceOutcomes `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
 	// The reporter's zone and revision, if any. Failures seen by all callers of one zone or revision,
 	// and by no others, are attributed to those callers.
-	Zone          string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	Revision      string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Zone     string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The program on an agent's machine that made the requests. Empty for the reporter itself.
+	Workload      string          `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
+	Loads         []*RevisionLoad `protobuf:"bytes,6,rep,name=loads,proto3" json:"loads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -149,6 +152,101 @@ func (x *ReportOutcomesRequest) GetRevision() string {
 	return ""
 }
 
+func (x *ReportOutcomesRequest) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *ReportOutcomesRequest) GetLoads() []*RevisionLoad {
+	if x != nil {
+		return x.Loads
+	}
+	return nil
+}
+
+// RevisionLoad counts requests to one revision from clients that do not report which instances served
+// them, such as proxyless gRPC clients. It is never evidence about an instance.
+type RevisionLoad struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Empty for a service without revisions.
+	Revision string `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Requests that ended since the previous batch.
+	Ok     uint32 `protobuf:"varint,3,opt,name=ok,proto3" json:"ok,omitempty"`
+	Failed uint32 `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Requests in flight when the batch was made.
+	InFlight      uint32 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionLoad) Reset() {
+	*x = RevisionLoad{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionLoad) ProtoMessage() {}
+
+func (x *RevisionLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionLoad.ProtoReflect.Descriptor instead.
+func (*RevisionLoad) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RevisionLoad) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *RevisionLoad) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *RevisionLoad) GetOk() uint32 {
+	if x != nil {
+		return x.Ok
+	}
+	return 0
+}
+
+func (x *RevisionLoad) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *RevisionLoad) GetInFlight() uint32 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
 // InstanceOutcomes counts one reporter's requests to one instance during one second.
 type InstanceOutcomes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -173,7 +271,7 @@ type InstanceOutcomes struct {
 
 func (x *InstanceOutcomes) Reset() {
 	*x = InstanceOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -185,7 +283,7 @@ func (x *InstanceOutcomes) String() string {
 func (*InstanceOutcomes) ProtoMessage() {}
 
 func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -198,7 +296,7 @@ func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceOutcomes.ProtoReflect.Descriptor instead.
 func (*InstanceOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *InstanceOutcomes) GetInstance() string {
@@ -265,7 +363,7 @@ type ReportOutcomesResponse struct {
 
 func (x *ReportOutcomesResponse) Reset() {
 	*x = ReportOutcomesResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -277,7 +375,7 @@ func (x *ReportOutcomesResponse) String() string {
 func (*ReportOutcomesResponse) ProtoMessage() {}
 
 func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -290,7 +388,7 @@ func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOutcomesResponse.ProtoReflect.Descriptor instead.
 func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
 }
 
 // ReportMergedRequest is a batch of merged outcomes. Dropped batches are not resent.
@@ -314,7 +412,7 @@ type ReportMergedRequest struct {
 
 func (x *ReportMergedRequest) Reset() {
 	*x = ReportMergedRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -326,7 +424,7 @@ func (x *ReportMergedRequest) String() string {
 func (*ReportMergedRequest) ProtoMessage() {}
 
 func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -339,7 +437,7 @@ func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedRequest.ProtoReflect.Descriptor instead.
 func (*ReportMergedRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ReportMergedRequest) GetSequence() uint64 {
@@ -414,7 +512,7 @@ type MergedOutcomes struct {
 
 func (x *MergedOutcomes) Reset() {
 	*x = MergedOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -426,7 +524,7 @@ func (x *MergedOutcomes) String() string {
 func (*MergedOutcomes) ProtoMessage() {}
 
 func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -439,7 +537,7 @@ func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergedOutcomes.ProtoReflect.Descriptor instead.
 func (*MergedOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MergedOutcomes) GetInstance() string {
@@ -521,7 +619,7 @@ type ClientFailures struct {
 
 func (x *ClientFailures) Reset() {
 	*x = ClientFailures{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +631,7 @@ func (x *ClientFailures) String() string {
 func (*ClientFailures) ProtoMessage() {}
 
 func (x *ClientFailures) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +644,7 @@ func (x *ClientFailures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientFailures.ProtoReflect.Descriptor instead.
 func (*ClientFailures) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ClientFailures) GetIdentity() string {
@@ -610,7 +708,7 @@ type Subtotal struct {
 
 func (x *Subtotal) Reset() {
 	*x = Subtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -622,7 +720,7 @@ func (x *Subtotal) String() string {
 func (*Subtotal) ProtoMessage() {}
 
 func (x *Subtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -635,7 +733,7 @@ func (x *Subtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subtotal.ProtoReflect.Descriptor instead.
 func (*Subtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Subtotal) GetCaller() uint32 {
@@ -726,7 +824,7 @@ type ServiceSubtotal struct {
 
 func (x *ServiceSubtotal) Reset() {
 	*x = ServiceSubtotal{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +836,7 @@ func (x *ServiceSubtotal) String() string {
 func (*ServiceSubtotal) ProtoMessage() {}
 
 func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +849,7 @@ func (x *ServiceSubtotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSubtotal.ProtoReflect.Descriptor instead.
 func (*ServiceSubtotal) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServiceSubtotal) GetService() string {
@@ -811,7 +909,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +921,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +934,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 type ProbeRequest struct {
@@ -853,7 +951,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +963,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +976,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -951,7 +1049,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -963,7 +1061,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,7 +1074,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProberHello) GetName() string {
@@ -1019,7 +1117,7 @@ type ProbeBatch struct {
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1129,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1142,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -1080,7 +1178,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1190,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1203,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1158,7 +1256,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1170,7 +1268,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1183,7 +1281,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 type ProbeResponse struct {
@@ -1200,7 +1298,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1310,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1323,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1301,7 +1399,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1411,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1424,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1381,7 +1479,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1393,7 +1491,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1406,7 +1504,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1465,7 +1563,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1575,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1588,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -1523,7 +1621,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1633,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1646,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1562,12 +1660,20 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\x96\x01\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\xe3\x01\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\tR\brevision\"\xe1\x01\n" +
+	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
+	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
+	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\x89\x01\n" +
+	"\fRevisionLoad\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
+	"\x02ok\x18\x03 \x01(\rR\x02ok\x12\x16\n" +
+	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
+	"\tin_flight\x18\x05 \x01(\rR\binFlight\"\xe1\x01\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
@@ -1706,66 +1812,68 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
-	(*InstanceOutcomes)(nil),       // 2: fairlead.v1.InstanceOutcomes
-	(*ReportOutcomesResponse)(nil), // 3: fairlead.v1.ReportOutcomesResponse
-	(*ReportMergedRequest)(nil),    // 4: fairlead.v1.ReportMergedRequest
-	(*MergedOutcomes)(nil),         // 5: fairlead.v1.MergedOutcomes
-	(*ClientFailures)(nil),         // 6: fairlead.v1.ClientFailures
-	(*Subtotal)(nil),               // 7: fairlead.v1.Subtotal
-	(*ServiceSubtotal)(nil),        // 8: fairlead.v1.ServiceSubtotal
-	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 12: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 13: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 14: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 15: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 16: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 20: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
-	(*Probe)(nil),                  // 22: fairlead.v1.Probe
+	(*RevisionLoad)(nil),           // 2: fairlead.v1.RevisionLoad
+	(*InstanceOutcomes)(nil),       // 3: fairlead.v1.InstanceOutcomes
+	(*ReportOutcomesResponse)(nil), // 4: fairlead.v1.ReportOutcomesResponse
+	(*ReportMergedRequest)(nil),    // 5: fairlead.v1.ReportMergedRequest
+	(*MergedOutcomes)(nil),         // 6: fairlead.v1.MergedOutcomes
+	(*ClientFailures)(nil),         // 7: fairlead.v1.ClientFailures
+	(*Subtotal)(nil),               // 8: fairlead.v1.Subtotal
+	(*ServiceSubtotal)(nil),        // 9: fairlead.v1.ServiceSubtotal
+	(*ReportMergedResponse)(nil),   // 10: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 11: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 12: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 13: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 14: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 15: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 16: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 17: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 18: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 19: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 20: fairlead.v1.ProbeNow
+	(*Epoch)(nil),                  // 21: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 22: google.protobuf.Duration
+	(*Probe)(nil),                  // 23: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
-	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
-	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
-	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
-	7,  // 3: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
-	7,  // 4: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
-	7,  // 5: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
-	7,  // 6: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
-	6,  // 7: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
-	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	12, // 9: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	14, // 10: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	20, // 11: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	13, // 12: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 13: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	16, // 14: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	19, // 15: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	14, // 16: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	20, // 17: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	21, // 20: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	22, // 21: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	4,  // 23: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	10, // 24: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	3,  // 25: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	9,  // 26: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	15, // 27: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	25, // [25:28] is the sub-list for method output_type
-	22, // [22:25] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	3,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
+	2,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
+	6,  // 2: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
+	9,  // 3: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
+	8,  // 4: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
+	8,  // 5: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
+	8,  // 6: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
+	8,  // 7: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
+	7,  // 8: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
+	12, // 9: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	13, // 10: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	15, // 11: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 12: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	14, // 13: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 14: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	17, // 15: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	20, // 16: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	15, // 17: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 18: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	18, // 19: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	19, // 20: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	22, // 21: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	23, // 22: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 23: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	5,  // 24: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	11, // 25: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	4,  // 26: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	10, // 27: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	16, // 28: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	26, // [26:29] is the sub-list for method output_type
+	23, // [23:26] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1775,12 +1883,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[10].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[15].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -1791,7 +1899,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

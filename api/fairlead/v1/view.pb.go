@@ -1751,8 +1751,11 @@ func (x *Subscription) GetCached() *SnapshotRef {
 
 // ViewsApplied acknowledges the views that the subscriber now routes by.
 type ViewsApplied struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Views         []*AppliedView         `protobuf:"bytes,1,rep,name=views,proto3" json:"views,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Views []*AppliedView         `protobuf:"bytes,1,rep,name=views,proto3" json:"views,omitempty"`
+	// Changes in the xDS and DNS clients that an agent serves. They are applied before views. On a new
+	// stream, the agent reports all of its clients.
+	Clients       []*DownstreamClient `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1794,6 +1797,124 @@ func (x *ViewsApplied) GetViews() []*AppliedView {
 	return nil
 }
 
+func (x *ViewsApplied) GetClients() []*DownstreamClient {
+	if x != nil {
+		return x.Clients
+	}
+	return nil
+}
+
+// DownstreamClient reports changes in a client that receives views from an agent or relay over
+// another protocol. It is tracked like a subscriber. If the agent's stream closes, its clients are
+// expected to reconnect.
+type DownstreamClient struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unique within the reporting process.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// On an agent, the workload. On a relay, ROLE/NAME.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Stays the same when the client reconnects.
+	Session string `protobuf:"bytes,3,opt,name=session,proto3" json:"session,omitempty"`
+	// The name and version of the client software.
+	Library string `protobuf:"bytes,4,opt,name=library,proto3" json:"library,omitempty"`
+	// New and changed subscriptions. The version is zero until the client acknowledges a view.
+	Views []*AppliedView `protobuf:"bytes,5,rep,name=views,proto3" json:"views,omitempty"`
+	// The services that the client no longer uses.
+	Dropped []string `protobuf:"bytes,6,rep,name=dropped,proto3" json:"dropped,omitempty"`
+	// Set if the client has disconnected.
+	Closed bool `protobuf:"varint,7,opt,name=closed,proto3" json:"closed,omitempty"`
+	// Set with closed if the client may still route from its cached views.
+	MayReconnect  bool `protobuf:"varint,8,opt,name=may_reconnect,json=mayReconnect,proto3" json:"may_reconnect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DownstreamClient) Reset() {
+	*x = DownstreamClient{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DownstreamClient) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DownstreamClient) ProtoMessage() {}
+
+func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
+func (*DownstreamClient) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *DownstreamClient) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DownstreamClient) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DownstreamClient) GetSession() string {
+	if x != nil {
+		return x.Session
+	}
+	return ""
+}
+
+func (x *DownstreamClient) GetLibrary() string {
+	if x != nil {
+		return x.Library
+	}
+	return ""
+}
+
+func (x *DownstreamClient) GetViews() []*AppliedView {
+	if x != nil {
+		return x.Views
+	}
+	return nil
+}
+
+func (x *DownstreamClient) GetDropped() []string {
+	if x != nil {
+		return x.Dropped
+	}
+	return nil
+}
+
+func (x *DownstreamClient) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
+func (x *DownstreamClient) GetMayReconnect() bool {
+	if x != nil {
+		return x.MayReconnect
+	}
+	return false
+}
+
 type AppliedView struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -1808,7 +1929,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1941,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1954,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AppliedView) GetService() string {
@@ -1883,7 +2004,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +2016,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +2029,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2053,7 +2174,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2065,7 +2186,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2078,7 +2199,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2107,7 +2228,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2240,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2253,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2186,7 +2307,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2198,7 +2319,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2211,7 +2332,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2251,7 +2372,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2263,7 +2384,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2276,7 +2397,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2321,7 +2442,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2333,7 +2454,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2346,7 +2467,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2479,7 +2600,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2612,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2625,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -2575,7 +2696,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2708,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2721,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -2628,7 +2749,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2761,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2774,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RouteTag) GetName() string {
@@ -2681,7 +2802,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2814,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2827,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -2737,7 +2858,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2870,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2883,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -2801,7 +2922,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2934,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2947,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -2890,7 +3011,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +3023,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +3036,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -2953,7 +3074,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3086,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3099,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3017,7 +3138,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3150,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3163,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3098,7 +3219,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3231,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3244,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3231,7 +3352,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3364,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +3377,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3338,7 +3459,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3471,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3484,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3521,9 +3642,19 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04drop\x18\x02 \x03(\tR\x04drop\"Z\n" +
 	"\fSubscription\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
-	"\x06cached\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\x06cached\">\n" +
+	"\x06cached\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\x06cached\"w\n" +
 	"\fViewsApplied\x12.\n" +
-	"\x05views\x18\x01 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\"x\n" +
+	"\x05views\x18\x01 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\x127\n" +
+	"\aclients\x18\x02 \x03(\v2\x1d.fairlead.v1.DownstreamClientR\aclients\"\xf1\x01\n" +
+	"\x10DownstreamClient\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\asession\x18\x03 \x01(\tR\asession\x12\x18\n" +
+	"\alibrary\x18\x04 \x01(\tR\alibrary\x12.\n" +
+	"\x05views\x18\x05 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\x12\x18\n" +
+	"\adropped\x18\x06 \x03(\tR\adropped\x12\x16\n" +
+	"\x06closed\x18\a \x01(\bR\x06closed\x12#\n" +
+	"\rmay_reconnect\x18\b \x01(\bR\fmayReconnect\"x\n" +
 	"\vAppliedView\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
@@ -3692,7 +3823,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -3718,31 +3849,32 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionEdit)(nil),      // 21: fairlead.v1.SubscriptionEdit
 	(*Subscription)(nil),          // 22: fairlead.v1.Subscription
 	(*ViewsApplied)(nil),          // 23: fairlead.v1.ViewsApplied
-	(*AppliedView)(nil),           // 24: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 25: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 26: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 27: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 28: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 29: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 30: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 31: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),       // 32: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 33: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 34: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 35: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 36: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 37: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 38: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 39: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 40: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 41: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 42: fairlead.v1.ZoneStatus
-	nil,                           // 43: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 44: fairlead.v1.Epoch
-	(*Version)(nil),               // 45: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 46: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 47: google.protobuf.Timestamp
-	(*Route)(nil),                 // 48: fairlead.v1.Route
+	(*DownstreamClient)(nil),      // 24: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 25: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 26: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 27: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 28: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 29: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 30: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 31: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 32: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),       // 33: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 34: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 35: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 36: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 37: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 38: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 39: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 40: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 41: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 42: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 43: fairlead.v1.ZoneStatus
+	nil,                           // 44: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 45: fairlead.v1.Epoch
+	(*Version)(nil),               // 46: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 48: google.protobuf.Timestamp
+	(*Route)(nil),                 // 49: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -3751,78 +3883,80 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	12, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	44, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	45, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	45, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	46, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	46, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	47, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	11, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	46, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	47, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	10, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	9,  // 16: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	47, // 17: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	48, // 17: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	14, // 18: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	16, // 19: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	7,  // 20: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	15, // 21: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	44, // 22: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	46, // 23: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	45, // 24: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	45, // 25: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	44, // 26: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	48, // 27: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	45, // 22: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	47, // 23: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	46, // 24: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	46, // 25: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	45, // 26: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	49, // 27: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	19, // 28: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	21, // 29: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	23, // 30: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	7,  // 31: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	35, // 32: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	39, // 33: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	36, // 32: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	40, // 33: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	18, // 34: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	20, // 35: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	22, // 36: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
 	4,  // 37: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	24, // 38: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	28, // 39: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	30, // 40: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	29, // 41: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 42: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	15, // 43: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	38, // 44: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	27, // 45: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	26, // 46: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	30, // 47: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	46, // 48: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	44, // 49: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	46, // 50: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	27, // 51: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 52: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	41, // 53: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	32, // 54: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	42, // 55: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	31, // 56: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	44, // 57: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	43, // 58: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	33, // 59: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	34, // 60: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	0,  // 61: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	36, // 62: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	46, // 63: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	37, // 64: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	40, // 65: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	20, // 66: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 67: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 68: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 69: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	17, // 70: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	13, // 71: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	25, // 72: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	71, // [71:73] is the sub-list for method output_type
-	69, // [69:71] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	25, // 38: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	24, // 39: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	25, // 40: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	29, // 41: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	31, // 42: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	30, // 43: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 44: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	15, // 45: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	39, // 46: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	28, // 47: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	27, // 48: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	31, // 49: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	47, // 50: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	45, // 51: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	47, // 52: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	28, // 53: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 54: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	42, // 55: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	33, // 56: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	43, // 57: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	32, // 58: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	45, // 59: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	44, // 60: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	34, // 61: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	35, // 62: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	0,  // 63: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	37, // 64: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	47, // 65: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	38, // 66: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	41, // 67: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	20, // 68: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 69: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 70: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 71: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	17, // 72: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	13, // 73: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	26, // 74: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	73, // [73:75] is the sub-list for method output_type
+	71, // [71:73] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -3852,7 +3986,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[23].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[24].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -3868,7 +4002,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,231 @@
+// Package downstream shares an agent's or relay's views with clients of other protocols, such as xDS
+// and DNS. It subscribes to services on demand, enforces caller policies, and reports each client to the
+// control plane as a subscriber, so that planned stops wait for it. See docs/adr/0047.
+package downstream
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// State is the availability of a service's view to one client.
+type State int
+
+const (
+	Loading     State = iota // the view was requested less than LoadTimeout ago
+	Unavailable              // there is no view, and the control plane cannot be asked for one
+	NotFound                 // the control plane is reachable but has sent no view
+	Denied                   // the service's policy does not allow the client
+	Ready                    // there is a view, which may be marked Deleted or Empty
+)
+
+// LoadTimeout is how long a service can be in the Loading state.
+const LoadTimeout = time.Second
+
+// Upstream is the agent or relay whose views a Hub shares. It must be safe for concurrent use.
+type Upstream interface {
+	// Retain subscribes to a service until Release is called, and publishes its cached view, if any, to
+	// Config.Views. It returns an error if there is no capacity.
+	Retain(service string) error
+	Release(service string)
+	// ClientsChanged signals that [Hub.TakeUpdates] has a result. It must not block or call the Hub.
+	ClientsChanged()
+	// NewReporter returns a function that sends one caller's request outcomes to the control plane. The
+	// function must not block.
+	NewReporter(authz.Caller) func(*pb.ReportOutcomesRequest)
+}
+
+// Config configures a Hub. Views and Upstream are required.
+type Config struct {
+	// Views publishes the views to route by, to which the client-side shrink cap has been applied.
+	Views *viewwatch.Watch
+	// Status has the results of [viewclient.Client.ServiceStatus].
+	Status   func(service string) (v viewclient.ViewStatus, age time.Duration, connected bool)
+	Upstream Upstream
+	// Log may be nil.
+	Log *slog.Logger
+}
+
+// Hub connects clients to views. It is safe for concurrent use.
+type Hub struct {
+	cfg      Config
+	wake     chan struct{} // signaled when a service starts loading
+	outcomes outcomeBuffer
+
+	// retainMu orders calls to Upstream.Retain and Upstream.Release. They publish views, so mu must not be
+	// held during them.
+	retainMu sync.Mutex
+
+	mu         sync.Mutex
+	views      map[string]*view.Service // all cached views, including those without clients
+	services   map[string]*service      // the services that have a client
+	clients    map[*Client]struct{}
+	unreported map[*Client]struct{}
+	unresolved map[string]int // subscriptions without a view, by client identity
+	lastID     uint64
+}
+
+// service is the state of a service that has clients.
+type service struct {
+	clients     map[*Client]*subscription
+	state       State // for clients that the policy allows; Denied if the agent itself is denied
+	requestedAt time.Time
+	onlineSince time.Time // start of the current contact with the control plane, or zero
+}
+
+// New returns a Hub that is attached to cfg.Views. Call Run to start its background work.
+func New(cfg Config) *Hub {
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	h := &Hub{
+		cfg: cfg, wake: make(chan struct{}, 1), outcomes: outcomeBuffer{callers: map[authz.Caller]*callerOutcomes{}},
+		views: map[string]*view.Service{}, services: map[string]*service{},
+		clients: map[*Client]struct{}{}, unreported: map[*Client]struct{}{}, unresolved: map[string]int{},
+	}
+	cfg.Views.Attach(viewwatch.Consumer{
+		Publish: func(v *view.Service, _ viewdiff.ChangeKind) { h.setView(v.Name, v) },
+		Forget:  func(name string) { h.setView(name, nil) },
+	})
+	return h
+}
+
+func (h *Hub) setView(name string, v *view.Service) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	old := h.views[name]
+	if h.views[name] = v; v == nil {
+		delete(h.views, name)
+	}
+	s := h.services[name]
+	if s == nil || v == old {
+		return
+	}
+	if s.state = Ready; v == nil {
+		s.state = Unavailable
+	}
+	h.notifyLocked(name, s)
+}
+
+// notifyLocked tells the clients of a service that its view or state changed.
+func (h *Hub) notifyLocked(name string, s *service) {
+	for c, sub := range s.clients {
+		c.updateLocked(name, sub)
+		c.changed[name] = struct{}{}
+		notify.Signal(c.wake)
+	}
+}
+
+const (
+	tickInterval = time.Second
+	// loadingInterval is how often states are checked while some service is loading.
+	loadingInterval = LoadTimeout / 10
+	// maxContactAge is the longest silence after which a relay's control plane still counts as reachable.
+	maxContactAge = 5 * time.Second
+)
+
+// Run updates the states of services and forwards request outcomes until ctx is done.
+func (h *Hub) Run(ctx context.Context) error {
+	tick := time.NewTicker(tickInterval)
+	defer tick.Stop()
+	var recheck <-chan time.Time
+	for {
+		wake := h.wake
+		if recheck != nil {
+			wake = nil // a burst of subscriptions needs only one refresh
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+			h.outcomes.flush(h.cfg.Upstream)
+		case <-wake:
+		case <-recheck:
+		}
+		if recheck = nil; h.refreshStates() {
+			recheck = time.After(loadingInterval)
+		}
+	}
+}
+
+// refreshStates updates the states that change without a new view, and reports whether any service is
+// still loading.
+func (h *Hub) refreshStates() (loading bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := time.Now()
+	for name, s := range h.services {
+		status, age, connected := h.cfg.Status(name)
+		if !connected || age > maxContactAge || status.LimitExceeded {
+			s.onlineSince = time.Time{}
+		} else if s.onlineSince.IsZero() {
+			s.onlineSince = now
+		}
+		next := Unavailable
+		switch online := !s.onlineSince.IsZero(); {
+		case status.RejectReason != "" && !status.LimitExceeded: // any cached view predates the denial
+			next = Denied
+		case h.views[name] != nil:
+			next = Ready
+		case online && now.Sub(s.onlineSince) >= LoadTimeout:
+			next = NotFound
+		case s.state == Loading && (online || now.Sub(s.requestedAt) < LoadTimeout):
+			next, loading = Loading, true
+		}
+		if next != s.state {
+			s.state = next
+			h.notifyLocked(name, s)
+		}
+	}
+	return loading
+}
+
+// Status returns the state of a service's cached view, the time since the last contact with the control
+// plane, and whether a server is connected.
+func (h *Hub) Status(service string) (v viewclient.ViewStatus, age time.Duration, connected bool) {
+	return h.cfg.Status(service)
+}
+
+// maxUpdateRows limits the subscriptions in one result of TakeUpdates, to stay below gRPC's size limit.
+const maxUpdateRows = 20_000
+
+// TakeUpdates returns the changes in clients since the previous call. If all is set, it returns every
+// connected client, for a server that knows none of them. Acknowledgements of views from a store
+// incarnation other than the given one are reported as version zero.
+func (h *Hub) TakeUpdates(all bool, incarnation string) (updates []*pb.DownstreamClient) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if all {
+		clear(h.unreported)
+		for c := range h.clients {
+			c.resetReportLocked()
+		}
+	}
+	rows := 0
+	for c := range h.unreported {
+		if rows > maxUpdateRows {
+			h.cfg.Upstream.ClientsChanged()
+			break
+		}
+		delete(h.unreported, c)
+		m := c.takeUpdateLocked(incarnation)
+		updates, rows = append(updates, m), rows+1+len(m.GetViews())+len(m.GetDropped())
+	}
+	return updates
+}
+
+// NumClients returns the number of connected clients.
+func (h *Hub) NumClients() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.clients)
+}

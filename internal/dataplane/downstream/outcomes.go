@@ -1,0 +1,119 @@
+package downstream
+
+import (
+	"maps"
+	"slices"
+	"sync"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Counts holds the number of requests that succeeded, failed and are still in flight.
+type Counts struct{ OK, Failed, InFlight uint64 }
+
+// Load is a client's requests to one instance since its previous report. If Instance is empty, it
+// covers a whole revision, and is not evidence about any instance.
+type Load struct {
+	Service, Revision, Instance string
+	Counts
+}
+
+// View returns a service's view, or nil if there is none or the client may not call the service.
+func (h *Hub) View(id Identity, service string) *view.Service {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if v, s := h.views[service], h.services[service]; v != nil && id.mayCall(v) && (s == nil || s.state != Denied) {
+		return v
+	}
+	return nil
+}
+
+// Report queues a client's request counts for the control plane, and reports whether it accepted them.
+// It discards those of anonymous clients. The services must come from [Hub.View].
+func (h *Hub) Report(id Identity, zone string, loads []Load) bool {
+	if !id.Anonymous {
+		h.outcomes.add(id.Caller, zone, loads)
+	}
+	return !id.Anonymous
+}
+
+// outcomeBuffer sums request counts by caller, so that each caller sends one batch per second.
+type outcomeBuffer struct {
+	mu      sync.Mutex
+	callers map[authz.Caller]*callerOutcomes
+}
+
+type callerOutcomes struct {
+	send      func(*pb.ReportOutcomesRequest) // nil until the first batch
+	sequence  uint64
+	zone      string
+	instances map[string]*pb.InstanceOutcomes
+	revisions map[[2]string]*pb.RevisionLoad // by service and revision
+	idleTicks int
+}
+
+// maxIdleTicks is how many seconds a caller's reporter is kept without outcomes.
+const maxIdleTicks = 60
+
+func (b *outcomeBuffer) add(caller authz.Caller, zone string, loads []Load) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c := b.callers[caller]
+	if c == nil {
+		c = &callerOutcomes{instances: map[string]*pb.InstanceOutcomes{}, revisions: map[[2]string]*pb.RevisionLoad{}}
+		b.callers[caller] = c
+	}
+	c.zone = zone
+	for _, l := range loads {
+		if len(c.instances)+len(c.revisions) >= outcome.MaxBatchInstances {
+			return
+		}
+		if l.Instance != "" {
+			row := findOrAdd(c.instances, l.Instance, &pb.InstanceOutcomes{Instance: l.Instance})
+			row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
+			continue
+		}
+		row := findOrAdd(c.revisions, [2]string{l.Service, l.Revision}, &pb.RevisionLoad{Service: l.Service, Revision: l.Revision})
+		row.Ok, row.Failed = addCount(row.GetOk(), l.OK), addCount(row.GetFailed(), l.Failed)
+		row.InFlight = addCount(row.GetInFlight(), l.InFlight)
+	}
+}
+
+func findOrAdd[K comparable, V any](m map[K]*V, key K, initial *V) *V {
+	if m[key] == nil {
+		m[key] = initial
+	}
+	return m[key]
+}
+
+// addCount adds an untrusted number to a count, up to the largest value that the control plane accepts.
+func addCount(count uint32, n uint64) uint32 {
+	return uint32(min(uint64(count)+min(n, outcome.MaxCount), outcome.MaxCount))
+}
+
+// flush sends each caller's counts.
+func (b *outcomeBuffer) flush(upstream Upstream) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for caller, c := range b.callers {
+		if len(c.instances)+len(c.revisions) == 0 {
+			if c.idleTicks++; c.idleTicks > maxIdleTicks {
+				delete(b.callers, caller)
+			}
+			continue
+		}
+		if c.send == nil {
+			c.send = upstream.NewReporter(caller)
+		}
+		c.sequence, c.idleTicks = c.sequence+1, 0
+		c.send(&pb.ReportOutcomesRequest{
+			Sequence: c.sequence, Zone: c.zone,
+			Rows: slices.Collect(maps.Values(c.instances)), Loads: slices.Collect(maps.Values(c.revisions)),
+		})
+		clear(c.instances)
+		clear(c.revisions)
+	}
+}

@@ -1,0 +1,215 @@
+// Package balance computes the fraction of a client's requests that each endpoint of a view should
+// receive. It combines endpoint weights, the traffic split, tags and zone preference, for clients that
+// can only follow a list of weights.
+package balance
+
+import (
+	"net"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Target is an address that may receive requests.
+type Target struct {
+	// Endpoint is the instance at the address. If several share the address, it is the one with the
+	// highest ID, and Share is their total.
+	*view.Endpoint
+	// Standby is set if the target should be used only when no other target is reachable.
+	Standby bool
+	// Share is positive. The shares of the standby targets add up to 1, as do those of the others.
+	Share float64
+}
+
+// Targets returns the endpoints of v that a client in clientZone may call, sorted by ID. If tag is
+// not empty, it selects the revisions, and the traffic split and zones are ignored. An empty
+// clientZone means no zone preference.
+func Targets(v *view.Service, tag, clientZone string) []Target {
+	var weights, preferred []float64
+	if tag != "" {
+		revisions := v.TaggedRevisions(tag)
+		weights = weightsOf(v, func(e *view.Endpoint) bool { return slices.Contains(revisions, e.Revision) })
+		preferred = weights
+	} else {
+		weights = splitWeights(v)
+		preferred = preferZone(v, weights, clientZone)
+	}
+	var targets []Target
+	for i := range v.Endpoints {
+		if preferred[i] > 0 {
+			targets = append(targets, Target{Endpoint: &v.Endpoints[i], Share: preferred[i]})
+		} else if weights[i] > 0 {
+			targets = append(targets, Target{Endpoint: &v.Endpoints[i], Share: weights[i], Standby: true})
+		}
+	}
+	return normalize(mergeDuplicates(targets))
+}
+
+// weightsOf returns the weight of each endpoint of v, or 0 if it is not selected.
+func weightsOf(v *view.Service, selected func(*view.Endpoint) bool) []float64 {
+	weights := make([]float64, len(v.Endpoints))
+	for i := range v.Endpoints {
+		if e := &v.Endpoints[i]; e.InRotation() && selected(e) {
+			weights[i] = float64(e.Weight)
+		}
+	}
+	return weights
+}
+
+// splitWeights scales the endpoints' weights so that traffic follows v's split between revisions.
+func splitWeights(v *view.Service) []float64 {
+	out := make([]float64, len(v.Endpoints))
+	for _, s := range v.Shares {
+		weights := weightsOf(v, func(e *view.Endpoint) bool { return slices.Contains(s.Revisions, e.Revision) })
+		if total := sum(weights); total > 0 {
+			for i, w := range weights {
+				out[i] += w * float64(s.Percent) / total
+			}
+		}
+	}
+	if sum(out) > 0 {
+		return out
+	}
+	// The split has no usable endpoint, so fall back to the revisions that it does not list.
+	return weightsOf(v, func(e *view.Endpoint) bool {
+		return !slices.ContainsFunc(v.Shares, func(s view.Share) bool { return slices.Contains(s.Revisions, e.Revision) })
+	})
+}
+
+// preferZone redistributes weights, which has an entry for each endpoint of v, for a client in
+// clientZone.
+//
+// It assumes that clients are spread evenly over the zones. A zone with at least the mean weight serves
+// all of its own clients. A smaller one serves a proportional part, and the rest goes to the other
+// zones in proportion to their surplus.
+func preferZone(v *view.Service, weights []float64, clientZone string) []float64 {
+	zones := usableZones(v, weights)
+	var total, surplus float64
+	for _, z := range zones {
+		total += z.weight
+	}
+	mean := total / float64(len(zones))
+	for _, z := range zones {
+		surplus += max(0, z.weight-mean)
+	}
+	own := slices.IndexFunc(zones, func(z zone) bool { return z.name == clientZone })
+	scale := map[string]float64{}
+	for i, z := range zones {
+		switch {
+		case own < 0 || clientZone == "" || v.AnyZone:
+			scale[z.name] = 1
+		case i == own:
+			scale[z.name] = min(z.weight, mean) / z.weight
+		case z.weight > mean*(1+epsilon) && zones[own].weight < mean*(1-epsilon):
+			scale[z.name] = (mean - zones[own].weight) * (z.weight - mean) / surplus / z.weight
+		}
+	}
+	out := make([]float64, len(weights))
+	for i, w := range weights {
+		out[i] = w * scale[v.Endpoints[i].Zone]
+	}
+	return out
+}
+
+// epsilon keeps rounding errors from sending requests to other zones of the same size.
+const epsilon = 1e-9
+
+// zone is the total weight of a service's endpoints in one zone.
+type zone struct {
+	name   string
+	weight float64
+}
+
+// usableZones returns the zones that have enough healthy endpoints, or all zones if none has.
+func usableZones(v *view.Service, weights []float64) (all []zone) {
+	for i, w := range weights {
+		if w == 0 {
+			continue
+		}
+		name := v.Endpoints[i].Zone
+		at := slices.IndexFunc(all, func(z zone) bool { return z.name == name })
+		if at < 0 {
+			at, all = len(all), append(all, zone{name: name})
+		}
+		all[at].weight += w
+	}
+	healthy := slices.DeleteFunc(slices.Clone(all), func(z zone) bool { return ZoneDegraded(v, z.name) })
+	if len(healthy) == 0 {
+		return all
+	}
+	return healthy
+}
+
+// ZoneDegraded reports whether the fraction guard keeps unhealthy endpoints of the zone in rotation.
+func ZoneDegraded(v *view.Service, zone string) bool {
+	return slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool { return v.HealthIgnored(s.Group, zone) })
+}
+
+// mergeDuplicates leaves one target for each address. A restarted process has the address of its
+// predecessor, and a view can briefly list both.
+func mergeDuplicates(targets []Target) []Target {
+	byAddress := make(map[string]*Target, len(targets))
+	for i := range slices.Backward(targets) {
+		t := &targets[i]
+		address := t.Address
+		if host, port, ok := HostPort(address); ok {
+			address = net.JoinHostPort(host, strconv.Itoa(int(port)))
+		}
+		switch kept := byAddress[address]; {
+		case kept == nil:
+			byAddress[address] = t
+		case kept.Standby == t.Standby:
+			kept.Share, t.Share = kept.Share+t.Share, 0
+		case kept.Standby:
+			byAddress[address], kept.Share = t, 0
+		default:
+			t.Share = 0
+		}
+	}
+	return slices.DeleteFunc(targets, func(t Target) bool { return t.Share == 0 })
+}
+
+func normalize(targets []Target) []Target {
+	totals := map[bool]float64{}
+	for _, t := range targets {
+		totals[t.Standby] += t.Share
+	}
+	for i := range targets {
+		targets[i].Share /= totals[targets[i].Standby]
+	}
+	return targets
+}
+
+func sum(values []float64) (total float64) {
+	for _, v := range values {
+		total += v
+	}
+	return total
+}
+
+// HostPort splits an endpoint's address. It returns an IP address in its canonical form, and a host name
+// in lower case. ok is false for a URL that needs more than a connection to its host and port, that is,
+// one with TLS or a path.
+func HostPort(address string) (host string, port uint16, ok bool) {
+	if strings.Contains(address, "://") {
+		u, err := url.Parse(address)
+		if err != nil || u.Scheme != "http" || strings.Trim(u.Path, "/") != "" {
+			return "", 0, false
+		}
+		if address = u.Host; u.Port() == "" {
+			address += ":80"
+		}
+	}
+	host, portText, err := net.SplitHostPort(address)
+	if err != nil {
+		return "", 0, false
+	}
+	if ip := net.ParseIP(host); ip != nil {
+		host = ip.String()
+	}
+	n, err := strconv.ParseUint(portText, 10, 16)
+	return strings.ToLower(host), uint16(n), err == nil && n > 0 && host != ""
+}
