@@ -9,7 +9,30 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 )
+
+func init() {
+	viewclient.ResolverInternals = func(resolver any) viewclient.Internals {
+		r := resolver.(*Resolver)
+		return viewclient.Internals{Client: r.viewClient, Report: r.enqueueAgentBatch}
+	}
+}
+
+// agentQueueSize allows for one batch from each of an agent's workloads.
+const agentQueueSize = 256
+
+// enqueueAgentBatch queues the outcomes of an agent's workload, unless they would be sent late.
+func (r *Resolver) enqueueAgentBatch(b *pb.ReportOutcomesRequest) {
+	if r.viewClient.Connected() {
+		select {
+		case r.agentBatches <- b:
+			return
+		default:
+		}
+	}
+	r.countDropped(len(b.GetRows()))
+}
 
 // reportOutcomes sends queued request outcomes to the control plane over conn until ctx is done.
 func (r *Resolver) reportOutcomes(ctx context.Context, conn grpc.ClientConnInterface) {
@@ -19,6 +42,7 @@ func (r *Resolver) reportOutcomes(ctx context.Context, conn grpc.ClientConnInter
 		var b *pb.ReportOutcomesRequest
 		select {
 		case b = <-r.outcomeBatches:
+		case b = <-r.agentBatches:
 		case <-ctx.Done():
 			return
 		}

@@ -33,6 +33,7 @@ type Resolver struct {
 	startedAt      time.Time
 	rebuild        chan struct{} // signaled when the load-balancing tables are out of date
 	outcomeBatches chan *pb.ReportOutcomesRequest
+	agentBatches   chan *pb.ReportOutcomesRequest // outcomes from an agent's xDS clients
 	events         chan Event
 	cancel         context.CancelFunc
 	running        sync.WaitGroup
@@ -74,6 +75,7 @@ func open(ctx context.Context, cfg Config, clientConfig viewclient.Config, certD
 	r := &Resolver{
 		cfg: cfg, identity: certDir, startedAt: time.Now(), rebuild: make(chan struct{}, 1),
 		outcomeBatches: make(chan *pb.ReportOutcomesRequest, batchQueueSize), events: make(chan Event, eventQueueSize),
+		agentBatches: make(chan *pb.ReportOutcomesRequest, agentQueueSize),
 	}
 	r.balancers.Store(&map[string]*serviceBalancer{})
 	clientConfig.RequestCounts = r.requests.totals

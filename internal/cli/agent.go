@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -25,6 +26,7 @@ type agentCmd struct {
 	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen."`
 	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	outputFlags
 	logFlags
 }
 
@@ -36,7 +38,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
 		Process: c.processOptions(cmd.logFlags), Join: options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
 		IdentityDir: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
-		Workloads: workloads, AccessTokensFile: cmd.Tokens,
+		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: options.Outputs(cmd.outputFlags),
 	}))
 }
 
@@ -48,6 +50,9 @@ func (cmd *agentCmd) workloadsByUID() (map[uint32]string, error) {
 	}
 	out := map[uint32]string{}
 	for name, username := range cmd.Workloads {
+		if err := agent.CheckWorkloadName(name); err != nil {
+			return nil, err
+		}
 		id, err := strconv.ParseUint(username, 10, 32)
 		if err != nil {
 			u, uerr := user.Lookup(username)

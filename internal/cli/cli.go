@@ -72,21 +72,22 @@ type commands struct {
 	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service's instances."`
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
-	Rollout  rolloutCmd  `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
-	Secret   secretCmd   `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
-	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
-	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
-	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
-	Expose   exposeCmd   `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
-	Unexpose unexposeCmd `cmd:"" group:"Manage" help:"Remove a service's exposure."`
-	Clients  clientsCmd  `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
-	Source   sourceCmd   `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
-	Hosts    hostsCmd    `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
-	Gateways gatewaysCmd `cmd:"" group:"Manage" help:"List and retire gateways."`
-	Cluster  clusterCmd  `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
-	Token    tokenCmd    `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
-	Identity identityCmd `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
-	Version  versionCmd  `cmd:"" group:"Manage" help:"Print the version."`
+	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
+	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
+	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
+	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
+	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
+	Expose    exposeCmd    `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
+	Unexpose  unexposeCmd  `cmd:"" group:"Manage" help:"Remove a service's exposure."`
+	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
+	Bootstrap bootstrapCmd `cmd:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
+	Source    sourceCmd    `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
+	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
+	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
+	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
+	Token     tokenCmd     `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
+	Identity  identityCmd  `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
+	Version   versionCmd   `cmd:"" group:"Manage" help:"Print the version."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`

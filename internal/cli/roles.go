@@ -94,6 +94,7 @@ type upCmd struct {
 	regionFlag
 	listenerFlags
 	proxyFlags
+	outputFlags
 	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
 	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
 	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -108,6 +109,7 @@ type upCmd struct {
 func (cmd *upCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Instances: cmd.instanceOptions(false),
+		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
 		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
@@ -205,6 +207,7 @@ func (cmd *proberCmd) Run(c *invocation) error {
 
 type relayCmd struct {
 	joinFlags
+	outputFlags
 	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for clients, which fetch endpoints and report request results. Default: ${default}."`
 	Advertise string        `name:"advertise" placeholder:"ADDR" help:"Address to advertise to clients. Default: the listen address."`
 	Ops       string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7707" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -215,5 +218,6 @@ type relayCmd struct {
 func (cmd *relayCmd) Run(c *invocation) error {
 	return c.env.Roles.Relay(c.ctx, options.Relay{
 		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
+		Outputs: options.Outputs(cmd.outputFlags),
 	})
 }

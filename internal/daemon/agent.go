@@ -5,10 +5,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,8 +18,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
@@ -37,12 +41,22 @@ type agentRole struct {
 	enroller    *enroll.Enroller // nil when started with --identity
 	socket      *unixsocket.Listener
 	tcpListener net.Listener // nil unless access tokens are configured
+	outputs     *outputs     // nil without --xds and --dns
+	localJoin   *localJoin
 	tasks       []*task
 	servers     []*http.Server
 }
 
-func openAgent(p *process, o options.Agent) (*agentRole, error) {
-	a := &agentRole{p: p, opts: o, dir: p.roleDir(identity.Agent, o.Name)}
+// localJoin lets an agent join a control plane in the same process, without a token.
+type localJoin struct {
+	config enroll.Config
+	join   func(*enroll.Enroller) error
+}
+
+// openAgent creates an agent without starting it. localJoin is nil unless the control plane runs in this
+// process.
+func openAgent(p *process, o options.Agent, localJoin *localJoin) (*agentRole, error) {
+	a := &agentRole{p: p, opts: o, dir: p.roleDir(identity.Agent, o.Name), localJoin: localJoin}
 	if err := a.open(); err != nil {
 		return nil, errors.Join(err, a.stop())
 	}
@@ -59,6 +73,11 @@ func (a *agentRole) open() error {
 	if err != nil {
 		return err
 	}
+	if a.localJoin != nil { // join first, because the resolver starts connecting at once
+		if err := a.localJoin.join(a.enroller); err != nil {
+			return err
+		}
+	}
 	// The lock stops two agents from writing to the same view cache.
 	if a.lock, err = lockRoleDir(a.dir); err != nil {
 		return err
@@ -70,14 +89,20 @@ func (a *agentRole) open() error {
 	if err != nil {
 		return err
 	}
-	a.agent, err = agent.New(agent.Config{
+	cfg := agent.Config{
 		Resolver: a.resolver, Role: string(role), Name: a.opts.Name, Identity: a.identity,
-		Workloads: a.opts.Workloads, Tokens: tokens, Metrics: a.p.ops.Registry(), Log: a.p.log,
-	})
-	if err != nil {
+		Workloads: a.opts.Workloads, Tokens: tokens, GeneratedTokensFile: a.generatedTokensFile(), Log: a.p.log,
+	}
+	if a.opts.Socket != "" { // the metrics describe the API, which `fairlead up` does not serve
+		cfg.Metrics = a.p.ops.Registry()
+	}
+	if a.agent, err = agent.New(cfg); err != nil {
 		return err
 	}
 	a.p.ops.AddCheck("endpoints of agent "+a.opts.Name, a.checkReady)
+	if err := a.openOutputs(); err != nil || a.opts.Socket == "" {
+		return err
+	}
 	if err := unixsocket.CheckUnused(a.opts.Socket); err != nil {
 		return err
 	}
@@ -95,6 +120,31 @@ func (a *agentRole) open() error {
 		return listenError("--listen", a.opts.Listen, err)
 	}
 	return nil
+}
+
+func (a *agentRole) generatedTokensFile() string {
+	return filepath.Join(a.p.Data, options.XDSTokensFile)
+}
+
+// maxStreamsPerWorkload allows for gRPC libraries that open two xDS streams for each service.
+const maxStreamsPerWorkload = 2000
+
+// openOutputs binds the agent's xDS and DNS listeners, if it has any.
+func (a *agentRole) openOutputs() (err error) {
+	if !a.opts.Enabled() {
+		return nil
+	}
+	if _, err := os.Stat(a.generatedTokensFile()); len(a.opts.XDS) > 0 && errors.Is(err, fs.ErrNotExist) {
+		const header = "# WORKLOAD TOKEN pairs from `fairlead bootstrap`. Delete a line to refuse new streams with that token.\n"
+		if err := fsutil.WriteFile(a.generatedTokensFile(), []byte(header)); err != nil {
+			return fmt.Errorf("cannot create the file for xDS tokens: %w", err)
+		}
+	}
+	a.outputs, err = openOutputs(a.p, a.agent.NewHub(), outputsConfig{
+		Outputs: a.opts.Outputs, wrapSocket: a.agent.IdentifyPeers, dnsIdentity: a.agent.Anonymous(agent.DNSWorkload),
+		xds: xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload},
+	})
+	return err
 }
 
 // checkReady succeeds if the agent is connected to a server or has endpoints cached on disk.
@@ -118,13 +168,17 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 		a.identityDir = f
 		return identity.Role(f.Role()), f.TLS(), nil
 	}
-	keys, err := openKeys(a.p, a.dir, identity.Agent, false)
+	keys, err := openKeys(a.p, a.dir, identity.Agent, a.localJoin != nil)
 	if err != nil {
 		return "", nil, err
 	}
 	a.keys = keys
 	connected := func() bool { return a.resolver.Status().Connected }
-	a.enroller = enroll.New(joinConfig(identity.Agent, a.opts.Join), keys, connected, a.p.log, a.p.ops)
+	join := joinConfig(identity.Agent, a.opts.Join)
+	if a.localJoin != nil {
+		join = a.localJoin.config
+	}
+	a.enroller = enroll.New(join, keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
 
@@ -151,10 +205,13 @@ func (a *agentRole) serve(ctx context.Context) {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true) // gRPC without TLS
-	serveHTTP(&http.Server{Handler: a.agent.SocketHandler(), ConnContext: a.agent.SocketContext, Protocols: protocols}, a.socket)
+	if a.socket != nil {
+		serveHTTP(&http.Server{Handler: a.agent.SocketHandler(), ConnContext: a.agent.SocketContext, Protocols: protocols}, a.socket)
+	}
 	if a.tcpListener != nil {
 		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
+	a.outputs.serve(ctx)
 	a.tasks = append(a.tasks, startTask(ctx, a.agent.Run))
 	if a.enroller != nil {
 		a.tasks = append(a.tasks, startTask(ctx, a.enroller.Run))
@@ -185,6 +242,8 @@ func (a *agentRole) stop() error {
 	if a.resolver != nil {
 		errs = append(errs, a.resolver.Close())
 	}
+	// xDS clients are disconnected after the resolver, so that the control plane keeps waiting for them.
+	errs = append(errs, a.outputs.stop())
 	if a.lock != nil {
 		errs = append(errs, a.lock.Close())
 	}
@@ -211,7 +270,10 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err := checkListenable(listenFlag{"--ops", o.Ops}, listenFlag{"--listen", o.Listen}); err != nil {
 		return err
 	}
-	a, err := openAgent(p, o)
+	if err := checkOutputs(o.Outputs, false); err != nil {
+		return err
+	}
+	a, err := openAgent(p, o, nil)
 	if err != nil {
 		return err
 	}
@@ -228,6 +290,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 		addrs += " and http://" + a.tcpListener.Addr().String() + "/"
 	}
 	p.printLine("agent is up: %s on %s, ops http://%s/", o.Name, addrs, ops)
+	a.outputs.printAddresses()
 	if a.keys != nil && !a.keys.Joined() {
 		if err := a.enroller.Join(ctx); err != nil {
 			return ignoreIfCanceled(ctx, err)

@@ -11,8 +11,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -32,6 +35,7 @@ type relayRole struct {
 	enroller       *enroll.Enroller
 	listener       net.Listener
 	grpc           *grpc.Server
+	outputs        *outputs      // nil without --xds and --dns
 	drainTimeout   time.Duration // how long shutdown waits for subscribers to move
 	upstreamTask   *task
 	serveTask      *task
@@ -65,10 +69,39 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
 	}
+	if err := r.openOutputs(o); err != nil {
+		return nil, errors.Join(err, r.stop())
+	}
 	r.enroller = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
 	p.ops.AddCheck("endpoints of relay "+cfg.Name, r.checkReady)
 	return r, nil
+}
+
+// openOutputs binds the relay's xDS and DNS listeners, if it has any.
+func (r *relayRole) openOutputs(o options.Relay) (err error) {
+	if !o.Enabled() {
+		return nil
+	}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketXDS, Revoked: r.revoked}
+	r.outputs, err = openOutputs(r.p, r.relay.NewHub(), outputsConfig{
+		Outputs:     o.Outputs,
+		dnsIdentity: downstream.Identity{Caller: authz.Caller{Role: "dns", Name: o.Name}, Anonymous: true},
+		serverOptions: []grpc.ServerOption{
+			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})), grpc.StreamInterceptor(guard.Stream),
+		},
+		xds: xds.Config{
+			Remote: true,
+			Authenticate: func(ctx context.Context, _ string) (downstream.Identity, error) {
+				role, name, err := peerRole(ctx)
+				return downstream.Identity{Caller: authz.Caller{Role: role, Name: name}}, err
+			},
+			Admit: func(id downstream.Identity, cacheEmpty bool) error {
+				return r.relay.Server().Admission.Admit(id.Role, cacheEmpty)
+			},
+		},
+	})
+	return err
 }
 
 // checkReady succeeds if the relay can serve endpoint lists to clients.
@@ -92,19 +125,20 @@ func (r *relayRole) serve(ctx context.Context) {
 		return serveError("subscribers", r.grpc.Serve(r.p.ops.InstrumentListener(r.listener, "relay")))
 	})
 	r.renewTask = startTask(ctx, r.enroller.Run)
+	r.outputs.serve(ctx)
 }
 
 // stop shuts the relay down. It stays connected to the control plane while its clients move
 // elsewhere, so that the control plane learns of the shutdown.
 func (r *relayRole) stop() error {
 	if r.upstreamTask == nil {
-		return errors.Join(r.listener.Close(), r.lock.Close())
+		return errors.Join(r.outputs.stop(), r.listener.Close(), r.lock.Close())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), r.drainTimeout)
 	defer cancel()
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
-	return errors.Join(r.serveTask.stop(), r.upstreamTask.stop(), r.renewTask.stop(), r.revocationTask.stop(), r.lock.Close())
+	return errors.Join(r.outputs.stop(), r.serveTask.stop(), r.upstreamTask.stop(), r.renewTask.stop(), r.revocationTask.stop(), r.lock.Close())
 }
 
 // Relay runs a relay, which passes endpoint updates on to clients, until ctx is done.
@@ -123,6 +157,9 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
+	if err := checkOutputs(o.Outputs, true); err != nil {
+		return err
+	}
 	r, err := openRelay(p, o)
 	if err != nil {
 		return err
@@ -131,6 +168,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	return p.joinAndServe(ctx, r.enroller, o.Ops, func(ops string) *task {
 		r.serve(ctx)
 		p.printLine("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
+		r.outputs.printAddresses()
 		return r.serveTask
 	})
 }

@@ -17,7 +17,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 )
 
-const localGatewayName = "gw"
+const (
+	localGatewayName = "gw"
+	localAgentName   = "local"
+)
 
 // localCluster is the single-process cluster run by `fairlead up`.
 type localCluster struct {
@@ -27,7 +30,8 @@ type localCluster struct {
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole
-	opsAddr string // address of the health and metrics server
+	agent   *agentRole // serves xDS and DNS; nil if neither is enabled
+	opsAddr string     // address of the health and metrics server
 }
 
 // Up runs a control plane, a gateway, hosts and probers until ctx is done.
@@ -67,12 +71,18 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if err := lc.join(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
+	if err := lc.openAgent(ctx); err != nil {
+		return ignoreIfCanceled(ctx, err)
+	}
 	lc.gateway.serve(ctx)
 	for _, h := range lc.hosts {
 		h.serve(ctx)
 	}
 	for _, r := range lc.probers {
 		r.serve(ctx)
+	}
+	if lc.agent != nil {
+		lc.agent.serve(ctx)
 	}
 	if err := pollUntil(ctx, lc.isReady); err != nil {
 		return nil // interrupted during startup
@@ -101,6 +111,9 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkListeners(lc.opts.Listeners, lc.opts.Proxy); err != nil {
 		return err
 	}
+	if err := checkOutputs(lc.opts.Outputs, false); err != nil {
+		return err
+	}
 	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
 }
 
@@ -126,18 +139,9 @@ func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 
 // open creates the gateway, hosts and probers without starting them.
 func (lc *localCluster) open() error {
-	createToken := func(ctx context.Context, role identity.Role, name string) (string, error) {
-		token, _, err := lc.control.api.Enrollment.CreateToken(ctx, role, name, 0)
-		return token, err
-	}
-	member := func(role identity.Role, name string) enroll.Config {
-		// The user cannot choose these names, so a revoked one is replaced automatically.
-		name = lc.control.revoked.UnrevokedName(role, name)
-		return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.dialAddr}, CreateToken: createToken}
-	}
 	var err error
 	lc.gateway, err = openGateway(lc.p, gatewayConfig{
-		Config: member(identity.Gateway, localGatewayName), listeners: lc.opts.Listeners,
+		Config: lc.member(identity.Gateway, localGatewayName), listeners: lc.opts.Listeners,
 		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drainTimeout: lc.opts.Drain, proxy: lc.opts.Proxy,
 		// Stop the hosts after requests have drained but while the gateway is still connected, because
 		// hosts wait for it to release their instances.
@@ -150,19 +154,48 @@ func (lc *localCluster) open() error {
 		h, err := openHost(lc.p, hostConfig{
 			insecureRegistries: lc.opts.InsecureRegistries,
 			Instances:          lc.opts.Instances,
-			Config:             member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
+			Config:             lc.member(identity.Host, hostNameForZone(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err
 		}
 		lc.hosts = append(lc.hosts, h)
-		r, err := openProber(lc.p, member(identity.Prober, "prober-"+zone), zone)
+		r, err := openProber(lc.p, lc.member(identity.Prober, "prober-"+zone), zone)
 		if err != nil {
 			return err
 		}
 		lc.probers = append(lc.probers, r)
 	}
 	return nil
+}
+
+// member returns the join settings of a role in this process.
+func (lc *localCluster) member(role identity.Role, name string) enroll.Config {
+	createToken := func(ctx context.Context, role identity.Role, name string) (string, error) {
+		token, _, err := lc.control.api.Enrollment.CreateToken(ctx, role, name, 0)
+		return token, err
+	}
+	// The user cannot choose these names, so a revoked one is replaced automatically.
+	name = lc.control.revoked.UnrevokedName(role, name)
+	return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.dialAddr}, CreateToken: createToken}
+}
+
+// openAgent creates the agent that serves xDS and DNS, if either is enabled.
+func (lc *localCluster) openAgent(ctx context.Context) (err error) {
+	if lc.opts.Enabled() {
+		m := lc.member(identity.Agent, localAgentName)
+		o := options.Agent{Join: options.Join{Name: m.Name, Control: m.Servers}, Outputs: lc.opts.Outputs}
+		lc.agent, err = openAgent(lc.p, o, &localJoin{m, func(e *enroll.Enroller) error { return lc.joinIfNeeded(ctx, e) }})
+	}
+	return err
+}
+
+// joinIfNeeded obtains a certificate for a role that has none from the current CA.
+func (lc *localCluster) joinIfNeeded(ctx context.Context, e *enroll.Enroller) error {
+	if c, err := e.Keys.Current(); err == nil && lc.control.ca.Issued(c) {
+		return nil
+	}
+	return e.Join(ctx)
 }
 
 // join obtains a certificate for each gateway, host and prober that has none from the current CA.
@@ -176,9 +209,7 @@ func (lc *localCluster) join(ctx context.Context) error {
 		members = append(members, r.enroller)
 	}
 	for _, m := range members {
-		if c, err := m.Keys.Current(); err != nil || !lc.control.ca.Issued(c) {
-			group.Go(func() error { return m.Join(ctx) })
-		}
+		group.Go(func() error { return lc.joinIfNeeded(ctx, m) })
 	}
 	return group.Wait()
 }
@@ -186,6 +217,9 @@ func (lc *localCluster) join(ctx context.Context) error {
 // isReady reports whether the replica is the leader and the gateway and all hosts are connected.
 func (lc *localCluster) isReady() bool {
 	if !lc.control.elector.Leading() || !lc.gateway.routes.Status().Connected {
+		return false
+	}
+	if lc.agent != nil && !lc.agent.resolver.Status().Connected {
 		return false
 	}
 	attached := 0
@@ -201,6 +235,9 @@ func (lc *localCluster) printBanner() {
 	lc.p.printLine("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
 		lc.gateway.gateway.PublicAddr(), lc.control.dialAddr, lc.control.socket.Path, lc.opsAddr, lc.p.Data)
 	lc.gateway.printListeners()
+	if lc.agent != nil {
+		lc.agent.outputs.printAddresses()
+	}
 	if len(lc.opts.Zones) > 1 {
 		lc.p.printLine("zones %s", strings.Join(lc.opts.Zones, ", "))
 	}
@@ -257,5 +294,9 @@ func (lc *localCluster) close() error {
 	if lc.gateway != nil {
 		errs = append(errs, lc.gateway.stop(false))
 	}
-	return errors.Join(append(errs, lc.stopHosts())...)
+	errs = append(errs, lc.stopHosts())
+	if lc.agent != nil {
+		errs = append(errs, lc.agent.stop())
+	}
+	return errors.Join(errs...)
 }

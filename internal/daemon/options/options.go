@@ -73,12 +73,22 @@ type Instances struct {
 // Range is an inclusive range of IDs or ports.
 type Range struct{ First, Last uint32 }
 
+// Outputs holds the addresses on which an agent, a relay or `fairlead up` serves other protocols.
+type Outputs struct {
+	XDS []string // HOST:PORT or unix:PATH
+	DNS string   // HOST:PORT, for both UDP and TCP
+}
+
+// Enabled reports whether any address is set.
+func (o Outputs) Enabled() bool { return len(o.XDS) > 0 || o.DNS != "" }
+
 // Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
 	Process
 	Instances
 	Listeners
 	ControlPlane
+	Outputs
 	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
 	Zones                         []string // one host per zone; empty means a single host
 	KeepInstances                 bool
@@ -139,10 +149,11 @@ type Prober struct {
 type Agent struct {
 	Process
 	Join
+	Outputs
 	// IdentityDir holds an existing certificate and key, which are used instead of a join token.
 	IdentityDir string
 	// Socket and Listen are the Unix and TCP addresses of the agent's API. Listen is used only if
-	// AccessTokensFile is set. Ops is the listen address for health checks and metrics.
+	// AccessTokensFile is set, and Socket may be empty. Ops is the listen address for health checks and metrics.
 	Socket, Listen, Ops string
 	Zone                string
 	// Workloads maps the Unix user IDs that may use Socket to program names. Nil allows every user.
@@ -155,12 +166,16 @@ type Agent struct {
 type Relay struct {
 	Process
 	Join
+	Outputs
 	Listen, Advertise, Ops string        // addresses: to bind, to give to clients, and for metrics
 	Drain                  time.Duration // how long shutdown waits for subscribers to move
 }
 
 // SocketName is the name of the API socket in the data directory.
 const SocketName = "api.sock"
+
+// XDSTokensFile is the file in the data directory that holds the tokens from `fairlead bootstrap`.
+const XDSTokensFile = "xds-tokens"
 
 // AddressFile is the file in the data directory that records the control plane's TLS address.
 const AddressFile = "api.address"

@@ -101,10 +101,11 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 		r.reported, r.lastReportAt = reportedState{tallies: map[string]*pb.SubscriberCounts{}}, time.Time{}
 		r.server.Acks.ResetReports()
 	}
+	hubClients := r.syncDownstream()
 	if request != nil {
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Inspector.Roster(request)}}
 	}
-	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.SubscriberCount())}
+	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.SubscriberCount() + hubClients)}
 	if draining {
 		now.Address = ""
 	}

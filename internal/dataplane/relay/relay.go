@@ -23,6 +23,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
@@ -69,9 +70,10 @@ type Relay struct {
 	server          *viewstream.Server
 	client          *viewclient.Client
 	outcomes        *aggregator
-	sendReady       chan struct{} // signaled when a message for the control plane may be ready
-	resync          chan struct{} // signaled when subscriptions may have changed
-	disconnectedFor atomic.Int64  // time cut off from the control plane, as a time.Duration
+	hub             *downstream.Hub // nil without xDS and DNS
+	sendReady       chan struct{}   // signaled when a message for the control plane may be ready
+	resync          chan struct{}   // signaled when subscriptions may have changed
+	disconnectedFor atomic.Int64    // time cut off from the control plane, as a time.Duration
 
 	reported     reportedState // already sent to the control plane; used only by Next
 	lastReportAt time.Time
@@ -79,6 +81,7 @@ type Relay struct {
 	mu             sync.Mutex           // must not be held while calling server
 	lastUsed       map[string]time.Time // when each service last had a subscriber
 	abandoned      map[string]bool      // services in lastUsed with no subscriber and no view
+	retained       map[string]bool      // services that xDS or DNS clients use
 	rosterRequests []*pb.RosterRequest  // the leader's pending requests for subscriber lists
 	draining       bool
 }
@@ -90,7 +93,7 @@ func Open(cfg Config) (*Relay, error) {
 		return nil, errors.New("cannot open a relay: Name, Dir, Servers and Peer are required")
 	}
 	cfg.setDefaults()
-	r := &Relay{cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1), lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}}
+	r := &Relay{cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1), lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}, retained: map[string]bool{}}
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
 		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
@@ -231,8 +234,10 @@ func (r *Relay) reserveService(service string) error {
 func (r *Relay) releaseService(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.lastUsed[service], r.abandoned[service] = r.cfg.Clock(), true
-	notify.Signal(r.resync)
+	if !r.retained[service] {
+		r.lastUsed[service], r.abandoned[service] = r.cfg.Clock(), true
+		notify.Signal(r.resync)
+	}
 }
 
 // syncSubscriptions subscribes upstream to the services that clients use or recently used.
@@ -240,7 +245,7 @@ func (r *Relay) syncSubscriptions() {
 	r.dropAbandoned()
 	now, subscribed := r.cfg.Clock(), r.server.SubscribedServices()
 	r.mu.Lock()
-	for _, s := range subscribed {
+	for _, s := range slices.AppendSeq(subscribed, maps.Keys(r.retained)) {
 		if !r.abandoned[s] { // it may have just been abandoned
 			r.lastUsed[s] = now
 		}

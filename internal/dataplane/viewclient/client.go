@@ -88,10 +88,11 @@ type Client struct {
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
 
-	servers      serverList
-	conn         connection
-	running      atomic.Bool
-	cacheDirLock dirLock // used only by the flush goroutine
+	servers        serverList
+	conn           connection
+	running        atomic.Bool
+	takeDownstream atomic.Pointer[func(all bool, incarnation string) []*pb.DownstreamClient] // see SetDownstream
+	cacheDirLock   dirLock                                                                   // used only by the flush goroutine
 
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
 	// it. Views cached on disk appear after PublishCached or PublishAllCached.

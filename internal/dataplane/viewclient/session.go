@@ -157,6 +157,7 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 		})
 	}
 	s.client.resetAcks()
+	firstAcks := true
 	m := s.client.takeSubscriptionEdits(s.subscribed)
 	var forwarderReady <-chan struct{}
 	if f := s.client.cfg.Forwarder; f != nil {
@@ -173,7 +174,7 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 		case <-s.client.subscriptionsChanged:
 			m = s.client.takeSubscriptionEdits(s.subscribed)
 		case <-s.client.ackNeeded:
-			m = s.client.takeAcks(*s.epoch.Load())
+			m, firstAcks = s.client.nextAcks(*s.epoch.Load(), firstAcks), false
 		case <-forwarderReady:
 			m = s.client.cfg.Forwarder.Next(false)
 		case services := <-s.resync:
@@ -400,26 +401,22 @@ func (c *Client) resetAcks() {
 	notify.Signal(c.ackNeeded)
 }
 
-// takeAcks returns a message acknowledging the newly applied views, or nil, and records them as
-// acknowledged. It skips views whose incarnation is not serverEpoch.Incarnation.
-func (c *Client) takeAcks(serverEpoch view.Epoch) *pb.SubscribeRequest {
+// takeAcks returns the newly applied views, and records them as acknowledged. It skips views whose
+// incarnation is not serverEpoch.Incarnation.
+func (c *Client) takeAcks(serverEpoch view.Epoch) (applied []*pb.AppliedView) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m := &pb.ViewsApplied{}
 	for service, x := range c.entries {
 		t := x.applied.Received()
 		if t == nil || x.applied == x.acked || t.Version.Incarnation != serverEpoch.Incarnation {
 			continue
 		}
 		x.acked = x.applied
-		m.Views = append(m.Views, &pb.AppliedView{
+		applied = append(applied, &pb.AppliedView{
 			Service: service, Epoch: t.Version.Epoch, Counter: t.Version.Counter, NackReason: x.applied.NackReason(),
 		})
 	}
-	if len(m.Views) == 0 {
-		return nil
-	}
-	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
+	return applied
 }
 
 func (c *Client) recordRejections(services []*pb.ServiceRejection) {

@@ -32,6 +32,8 @@ type Config struct {
 	Workloads map[uint32]string
 	// Tokens maps bearer tokens to workload names on the loopback port.
 	Tokens map[string]string
+	// GeneratedTokensFile, if set, holds more tokens for xDS clients; see [EnsureToken].
+	GeneratedTokensFile string
 	// MaxConcurrent limits concurrent requests per workload. The default is 256.
 	MaxConcurrent int
 	// Metrics, if set, receives the agent's metrics.
@@ -59,7 +61,8 @@ type Agent struct {
 
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
-	unresolved []string        // subscriptions without a view, oldest first
+	retained   map[string]bool // services that xDS or DNS clients use
+	unresolved []string        // other subscriptions without a view, oldest first
 }
 
 // New returns an Agent that is subscribed to the services persisted by an earlier run.
@@ -71,7 +74,7 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
-	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
+	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
 	a.picks = newInFlightRequests(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
 	before := cfg.Resolver.PersistedServices()
@@ -106,10 +109,9 @@ func (a *Agent) subscribe(service string) error {
 	if a.subscribed[service] {
 		return nil
 	}
-	if err := a.cfg.Resolver.Subscribe(service); err != nil {
-		return errcode.New(errcode.Exhausted, "", "the agent cannot add a subscription: %w", err)
+	if err := a.subscribeLocked(service); err != nil {
+		return err
 	}
-	a.subscribed[service] = true
 	a.unresolved = append(a.unresolved, service)
 	if len(a.unresolved) > maxUnresolved {
 		a.pruneUnresolvedLocked()
@@ -117,17 +119,32 @@ func (a *Agent) subscribe(service string) error {
 	return nil
 }
 
+func (a *Agent) subscribeLocked(service string) error {
+	if a.subscribed[service] {
+		return nil
+	}
+	if err := a.cfg.Resolver.Subscribe(service); err != nil {
+		return errcode.New(errcode.Exhausted, "", "the agent cannot add a subscription: %w", err)
+	}
+	a.subscribed[service] = true
+	return nil
+}
+
+func (a *Agent) unsubscribeLocked(service string) {
+	delete(a.subscribed, service)
+	a.cfg.Resolver.Unsubscribe(service)
+}
+
 // pruneUnresolvedLocked cancels the oldest subscriptions without a view, leaving maxUnresolved.
 func (a *Agent) pruneUnresolvedLocked() {
 	unresolved := a.unresolved[:0]
 	for _, service := range a.unresolved {
-		if _, err := a.cfg.Resolver.Resolve(service); errors.Is(err, resolver.ErrNoView) {
+		if _, err := a.cfg.Resolver.Resolve(service); errors.Is(err, resolver.ErrNoView) && !a.retained[service] {
 			unresolved = append(unresolved, service)
 		}
 	}
 	for ; len(unresolved) > maxUnresolved; unresolved = unresolved[1:] {
-		delete(a.subscribed, unresolved[0])
-		a.cfg.Resolver.Unsubscribe(unresolved[0])
+		a.unsubscribeLocked(unresolved[0])
 	}
 	a.unresolved = unresolved
 }
@@ -165,7 +182,7 @@ func (a *Agent) recordDenial(service, reason string) error {
 
 // authorize returns an error, and counts it, unless the service's allowedCallers include caller.
 func (a *Agent) authorize(caller, service string, allowedCallers []string) error {
-	err := authz.Check(authz.Caller{Role: a.cfg.Role, Name: a.cfg.Name, Workload: caller}, service, allowedCallers)
+	err := authz.Check(a.caller(caller), service, allowedCallers)
 	if err == nil {
 		return nil
 	}

@@ -2,8 +2,6 @@ package agent
 
 import (
 	"context"
-	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -91,13 +89,7 @@ func (a *Agent) TokenHandler() http.Handler {
 		if !ok {
 			return "", errcode.New(errcode.Unauthenticated, "send the workload's token as `Authorization: Bearer TOKEN`", "missing bearer token")
 		}
-		presented, found, workload := sha256.Sum256([]byte(token)), false, ""
-		for t, w := range a.cfg.Tokens { // compare every token to avoid a timing leak
-			sum := sha256.Sum256([]byte(t))
-			if subtle.ConstantTimeCompare(sum[:], presented[:]) == 1 {
-				found, workload = true, w
-			}
-		}
+		workload, found := findToken(a.cfg.Tokens, token)
 		if !found {
 			return "", errcode.New(errcode.Unauthenticated, "", "the token does not match any workload on this agent")
 		}

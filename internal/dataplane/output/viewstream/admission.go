@@ -184,11 +184,11 @@ func isPriorityRole(role string) bool {
 	return role == "gateway" || role == "host" || role == acks.RoleRelay
 }
 
-// admit applies the rate limit to a new stream, and returns ResourceExhausted with a retry delay if
+// Admit applies the rate limit to a new stream, and returns ResourceExhausted with a retry delay if
 // it is exceeded. Call it before any expensive work.
-func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
+func (a *Admission) Admit(role string, cacheEmpty bool) error {
 	c := admission.LowPriority
-	if isPriorityRole(role) || hello.GetCacheEmpty() {
+	if isPriorityRole(role) || cacheEmpty {
 		c = admission.HighPriority
 	}
 	a.rateLimit.Lock()

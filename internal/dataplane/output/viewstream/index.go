@@ -24,6 +24,7 @@ type index struct {
 	topics      map[string]*topic      // by service
 	subscribers map[string]*subscriber // each client process's latest stream, open or closed
 	closed      map[string][]string    // client identity to its closed streams' keys in subscribers
+	downstream  downstreamSet          // a relay's own xDS and DNS clients
 	prunedAt    time.Time              // when closed streams were last pruned
 	open        int                    // number of open streams
 	relaysOpen  int                    // number of open streams from relays

@@ -105,6 +105,7 @@ func (in *Inspector) directSubscriptionsLocked(service string, maxResults int) r
 			out.Subscribers = append(out.Subscribers, in.subscriptionStatusLocked(sub, t, h, at))
 		}
 	}
+	out.Subscribers = slices.AppendSeq(out.Subscribers, in.downstreamLocked(service, at))
 	slices.SortFunc(out.Subscribers, compareByLag)
 	if over := len(out.Subscribers) - maxResults; over > 0 {
 		out.Subscribers, out.Omitted = out.Subscribers[:maxResults], over
@@ -118,12 +119,17 @@ func (in *Inspector) subscriptionStatusLocked(sub *subscriber, t *topic, h *subs
 		SinceLastSeen: now.Sub(sub.lastSeen), DeniedFor: in.deniedDurationLocked(sub, t, h), Outage: outageFromProto(sub.hello.GetOutage()),
 		Session: sub.Session, ExpectedWithin: in.acks.ReconnectTimeLeft(h.topic.name, sub.Session),
 	}
+	in.setLag(&out, t)
+	return out
+}
+
+// setLag sets s.Current and s.Behind by comparing s.Version with the newest view of t, which may be nil.
+func (in *Inspector) setLag(s *routing.Subscription, t *topic) {
 	if t != nil && t.newest != nil {
-		if out.Current = t.newest.Version == h.progress.Applied(); !out.Current {
-			out.Behind = in.acks.Lag(t.name, slo.VersionKeyOf(h.progress.Applied()))
+		if s.Current = t.newest.Version == s.Version; !s.Current {
+			s.Behind = in.acks.Lag(t.name, slo.VersionKeyOf(s.Version))
 		}
 	}
-	return out
 }
 
 // compareByLag orders subscriptions by descending lag, then by role and name.

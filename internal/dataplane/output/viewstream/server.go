@@ -203,6 +203,7 @@ func (s *Server) stopServing() {
 	for _, sub := range s.index.subscribers {
 		sub.abort(&pb.StreamRejection{Reason: "this server has stopped publishing endpoint updates", Leader: leader})
 		sub.open = false // its state is released below
+		sub.downstream.removeAll(s.Acks, false)
 	}
 	clear(s.Admission.relays)
 	s.index.open, s.index.relaysOpen = 0, 0
@@ -293,6 +294,14 @@ func (s *Server) SubscribedServices() []string {
 		}
 	}
 	return out
+}
+
+// HasSubscribers reports whether a service has a subscriber.
+func (s *Server) HasSubscribers(service string) bool {
+	s.index.mu.RLock()
+	defer s.index.mu.RUnlock()
+	t := s.index.topics[service]
+	return t != nil && t.subscriptions.count > 0
 }
 
 // SubscriberCount returns the number of directly connected subscribers, excluding relays.

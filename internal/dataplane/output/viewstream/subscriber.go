@@ -53,6 +53,7 @@ type subscriber struct {
 	urgentQueue      []*subscription          // sent before deferredQueue
 	deferredQueue    []*subscription
 	unsentRejections []*pb.ServiceRejection
+	downstream       downstreamSet // an agent's xDS and DNS clients
 
 	welcomed         bool                // the handshake reply was sent
 	paramsChanged    bool                // the relay list and rate limits must be resent
@@ -150,7 +151,7 @@ func (sub *subscriber) receiveLoop(helloDone chan<- struct{}) error {
 		return status.Errorf(codes.PermissionDenied, "the certificate is for %q, but the hello message names %q", sub.Name, hello.GetName())
 	}
 	if !sub.server.redirect(sub, hello) {
-		if err := sub.server.Admission.admit(sub.Role, hello); err != nil {
+		if err := sub.server.Admission.Admit(sub.Role, hello.GetCacheEmpty()); err != nil {
 			return err
 		}
 		sub.server.addSubscriber(sub, hello)
@@ -250,6 +251,7 @@ func (s *Server) closeStreamLocked(sub *subscriber) {
 	} else if !sub.closing.Load() {
 		s.Acks.ExpectReconnect(&sub.Subscriber, 1)
 	}
+	sub.downstream.removeAll(s.Acks, true) // they keep routing without the agent
 	s.index.open--
 	if sub.IsRelay() {
 		s.index.relaysOpen--
@@ -279,6 +281,7 @@ func (s *Server) detachSubscriptionLocked(service string, h *subscription) {
 // handleRequest processes one client message after the handshake.
 func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
 	if m.GetApplied() != nil || m.GetHeartbeat() != nil {
+		s.handleDownstream(sub, m.GetApplied().GetClients())
 		s.handleAcks(sub, m.GetApplied().GetViews())
 		return nil
 	}

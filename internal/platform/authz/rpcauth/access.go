@@ -18,6 +18,7 @@ type Socket string
 const (
 	SocketControl     Socket = "control"      // the control plane's API and streams, over TLS
 	SocketRelay       Socket = "relay"        // a relay's listener for its subscribers
+	SocketXDS         Socket = "xds"          // a relay's listener for xDS clients
 	SocketGatewayHost Socket = "gateway-host" // a gateway's listener for hosts
 	SocketLocal       Socket = "local"        // the API, over a Unix socket
 )
@@ -59,6 +60,7 @@ const (
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
 	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
+	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
@@ -76,6 +78,8 @@ func Rules() []Rule {
 		{Subject(identity.Agent), SocketRelay, []string{procSubscribe, procReport}},
 		{Subject(identity.Caller), SocketRelay, []string{procSubscribe, procReport}},
 		{Subject(identity.Service), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Caller), SocketXDS, xds},
+		{Subject(identity.Service), SocketXDS, xds},
 		{Subject(identity.Host), SocketGatewayHost, []string{"fairlead.v1.CreditService/*"}},
 		// Replicas have no permissions of their own; they only forward requests (see PrincipalHeader).
 	}

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+)
+
+// outputFlags are the flags with which a server serves xDS and DNS.
+type outputFlags struct {
+	XDS []string `name:"xds" placeholder:"ADDR" help:"Serve xDS to Envoy and gRPC clients. A relay uses mutual TLS on HOST:PORT; other roles take a loopback address or unix:PATH. May be repeated."`
+	DNS string   `name:"dns" placeholder:"ADDR" help:"Serve the DNS zone fairlead.internal on this UDP and TCP address."`
+}
+
+type bootstrapCmd struct {
+	Envoy bootstrapEnvoyCmd `cmd:"" help:"Print a configuration file for Envoy."`
+	GRPC  bootstrapGRPCCmd  `cmd:"" name:"grpc" help:"Print the file that gRPC clients read from GRPC_XDS_BOOTSTRAP."`
+}
+
+type bootstrapFlags struct {
+	XDS      []string `name:"xds" required:"" placeholder:"ADDR" help:"The --xds address of an agent or relay, as HOST:PORT or unix:PATH. Repeat it for several relays."`
+	Workload string   `name:"workload" xor:"credentials" placeholder:"NAME" help:"Authenticate to an agent as this workload, with a token that is stored in the agent's --data directory."`
+	Identity string   `name:"identity" xor:"credentials" placeholder:"DIR" help:"Authenticate to relays with this identity directory, created by 'fairlead identity caller'."`
+	Zone     string   `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the client. Endpoints in the same zone are preferred. Default: the agent's zone."`
+}
+
+type bootstrapEnvoyCmd struct {
+	bootstrapFlags
+	Listen   string   `name:"listen" placeholder:"ADDR" default:"127.0.0.1:10000" help:"Address on which Envoy accepts requests. Default: ${default}."`
+	Services []string `name:"service" required:"" placeholder:"NAME[=ADDR]" help:"A service to route to, selected by the Host header. With =ADDR it has its own listen address, which a TCP service needs. May be repeated."`
+	Protocol string   `name:"protocol" enum:"delta,sotw" default:"delta" help:"Variant of xDS: delta, or sotw (state of the world). Default: ${default}."`
+	Admin    string   `name:"admin" placeholder:"ADDR" help:"Address of Envoy's admin interface, which reveals the token. Default: none."`
+}
+
+func (cmd *bootstrapEnvoyCmd) Run(c *invocation) (err error) {
+	cfg := bootstrap.Config{StateOfTheWorld: cmd.Protocol == "sotw"}
+	if cmd.Admin != "" {
+		if cfg.Admin, err = parseListenAddress("--admin", cmd.Admin); err != nil {
+			return err
+		}
+	}
+	for _, s := range cmd.Services {
+		flag := "--service"
+		name, listen, ok := strings.Cut(s, "=")
+		if !ok {
+			flag, listen = "--listen", cmd.Listen
+		}
+		address, err := parseListenAddress(flag, listen)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(cfg.Listeners, func(l bootstrap.Listener) bool { return l.Address == address })
+		if i < 0 {
+			i, cfg.Listeners = len(cfg.Listeners), append(cfg.Listeners, bootstrap.Listener{Address: address})
+		}
+		cfg.Listeners[i].Services = append(cfg.Listeners[i].Services, name)
+	}
+	return cmd.print(c, cfg, bootstrap.Envoy)
+}
+
+func parseListenAddress(flag, text string) (netip.AddrPort, error) {
+	address, err := netip.ParseAddrPort(text)
+	if err != nil || address.Port() == 0 {
+		return address, errcode.New(errcode.Invalid, "use an IP address and a port, such as 127.0.0.1:10000", "invalid address %q in %s", text, flag)
+	}
+	return address, nil
+}
+
+type bootstrapGRPCCmd struct{ bootstrapFlags }
+
+func (cmd *bootstrapGRPCCmd) Run(c *invocation) error {
+	return cmd.print(c, bootstrap.Config{}, bootstrap.GRPC)
+}
+
+// print completes cfg from the flags and writes it to standard output.
+func (f *bootstrapFlags) print(c *invocation, cfg bootstrap.Config, format func(bootstrap.Config) ([]byte, error)) (err error) {
+	cfg.NodeID, cfg.Zone = "fairlead-"+strings.ToLower(rand.Text()[:10]), f.Zone
+	if err := cfg.Check(); err != nil {
+		return errcode.Wrap(errcode.Invalid, "", err)
+	}
+	if err := validate.Label(f.Zone); err != nil {
+		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
+	}
+	if cfg.Servers, err = f.parseServers(); err != nil {
+		return err
+	}
+	switch {
+	case f.Identity != "":
+		cfg.IdentityDir, cfg.TrustDomain, err = loadBootstrapIdentity(f.Identity)
+	case f.Workload != "":
+		cfg.Token, err = agent.EnsureToken(filepath.Join(c.opts.Data, options.XDSTokensFile), f.Workload)
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
+			const hint = "run this as the agent's user and with its --data directory, after starting it with --xds"
+			err = errcode.New(errcode.Invalid, hint, "cannot create a token for workload %s: %w", f.Workload, err)
+		}
+	case cfg.Servers[0].Socket == "":
+		fmt.Fprintln(c.env.Stderr, "note: this client is anonymous, so it cannot call services that restrict callers, and its request outcomes are ignored. To identify it, add --workload NAME (agent) or --identity DIR (relay).")
+	}
+	if err != nil {
+		return err
+	}
+	text, err := format(cfg)
+	if err == nil {
+		_, err = c.env.Stdout.Write(text)
+	}
+	return err
+}
+
+func (f *bootstrapFlags) parseServers() (servers []bootstrap.Server, err error) {
+	for _, address := range f.XDS {
+		s, err := bootstrap.ParseServer(address)
+		switch ip, _ := netip.ParseAddr(s.Host); {
+		case err != nil:
+			return nil, errcode.Wrap(errcode.Invalid, "", err)
+		case s.Socket == "" && (s.Host == "" || s.Port == 0 || ip.IsUnspecified()):
+			return nil, errcode.New(errcode.Invalid, "use the address at which clients reach the server", "cannot connect to --xds %s", address)
+		case s.Socket != "" && (f.Identity != "" || len(f.XDS) > 1):
+			return nil, errcode.New(errcode.Invalid, "", "a Unix socket cannot be combined with --identity or another --xds address")
+		case !s.Local() && f.Identity == "":
+			return nil, errcode.New(errcode.Invalid, "add --identity DIR; create the directory with `fairlead identity caller NAME --out DIR`",
+				"%s is not a loopback address, so it must be a relay, which requires a client certificate", address)
+		}
+		servers = append(servers, s)
+	}
+	return servers, nil
+}
+
+// loadBootstrapIdentity returns the absolute path of an identity directory, and its trust domain.
+func loadBootstrapIdentity(path string) (dir, trustDomain string, err error) {
+	if dir, err = filepath.Abs(path); err != nil {
+		return "", "", err
+	}
+	creds, err := credential.Open(dir)
+	if err != nil {
+		return "", "", errcode.Wrap(errcode.Invalid, "", err)
+	}
+	id, err := url.Parse(creds.ID())
+	if err != nil {
+		return "", "", err
+	}
+	return dir, id.Host, nil
+}

@@ -1,0 +1,137 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"strings"
+
+	"google.golang.org/grpc"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+)
+
+// outputs runs the xDS and DNS servers of an agent or relay. A nil *outputs does nothing.
+type outputs struct {
+	p            *process
+	hub          *downstream.Hub
+	grpc         *grpc.Server // nil without --xds
+	xdsListeners []net.Listener
+	addresses    []string // for the startup message
+	tasks        []*task
+}
+
+// outputsConfig holds the parts of the xDS and DNS servers that differ between agents and relays.
+type outputsConfig struct {
+	options.Outputs
+	xds           xds.Config
+	serverOptions []grpc.ServerOption
+	wrapSocket    func(net.Listener) net.Listener // nil on relays, which have no Unix sockets
+	dnsIdentity   downstream.Identity
+}
+
+// checkOutputs verifies the addresses of the xDS and DNS servers before startup. A relay serves xDS with
+// mutual TLS on any TCP address. Other roles serve it in plain text, and only to local clients.
+func checkOutputs(o options.Outputs, isRelay bool) error {
+	for _, address := range o.XDS {
+		s, err := bootstrap.ParseServer(address)
+		switch {
+		case err != nil:
+			return errcode.Wrap(errcode.Invalid, "", err)
+		case isRelay && s.Socket != "":
+			return errcode.New(errcode.Invalid, "use HOST:PORT, or run an agent", "a relay cannot serve xDS on a Unix socket (--xds %s)", address)
+		case !isRelay && !s.Local():
+			return errcode.New(errcode.Invalid, "use a loopback address or unix:PATH; to serve other machines, run `fairlead relay --xds`",
+				"cannot serve xDS on %s without TLS", address)
+		case s.Socket != "":
+			if err = unixsocket.CheckUnused(s.Socket); err != nil {
+				err = listenError("--xds", address, err)
+			}
+		default:
+			err = checkListenable(listenFlag{"--xds", address})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	// DNS: check the address here.
+	return nil
+}
+
+// openOutputs binds the listeners. Call stop even if it fails.
+func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, error) {
+	o := &outputs{p: p, hub: hub}
+	if len(cfg.XDS) > 0 {
+		cfg.xds.Hub, cfg.xds.Metrics, cfg.xds.Log = hub, p.ops.Registry(), p.log.With("component", "xds")
+		o.grpc = grpc.NewServer(append(xds.ServerOptions(), cfg.serverOptions...)...)
+		xds.New(cfg.xds).Register(o.grpc)
+	}
+	for _, address := range cfg.XDS {
+		if err := o.listenXDS(address, cfg.wrapSocket); err != nil {
+			return o, listenError("--xds", address, err)
+		}
+	}
+	// DNS: listen here, with cfg.DNS, cfg.dnsIdentity and cfg.xds.Zone. Start and stop it below.
+	return o, nil
+}
+
+func (o *outputs) listenXDS(address string, wrapSocket func(net.Listener) net.Listener) error {
+	s, _ := bootstrap.ParseServer(address) // checked by checkOutputs
+	if s.Socket == "" {
+		l, err := net.Listen("tcp", address)
+		if err != nil {
+			return err
+		}
+		o.p.listenAddrs.Store(l.Addr().String(), nil)
+		o.xdsListeners = append(o.xdsListeners, o.p.ops.InstrumentListener(l, "xds"))
+		o.addresses = append(o.addresses, "xDS "+l.Addr().String())
+		return nil
+	}
+	l, err := unixsocket.Listen(s.Socket)
+	if err != nil {
+		return err
+	}
+	o.xdsListeners, o.addresses = append(o.xdsListeners, wrapSocket(l)), append(o.addresses, "xDS "+s.String())
+	// Clients are identified by user ID; the parent directory's permissions control access.
+	return os.Chmod(s.Socket, 0o666)
+}
+
+func (o *outputs) serve(ctx context.Context) {
+	if o == nil {
+		return
+	}
+	o.tasks = append(o.tasks, startTask(ctx, o.hub.Run))
+	for _, l := range o.xdsListeners {
+		o.tasks = append(o.tasks, startTask(ctx, func(context.Context) error { return serveError("xDS", o.grpc.Serve(l)) }))
+	}
+	o.xdsListeners = nil // the server closes them
+}
+
+func (o *outputs) printAddresses() {
+	if o != nil {
+		o.p.printLine("serving %s", strings.Join(o.addresses, ", "))
+	}
+}
+
+func (o *outputs) stop() error {
+	if o == nil {
+		return nil
+	}
+	var errs []error
+	if o.grpc != nil {
+		o.grpc.Stop()
+	}
+	for _, l := range o.xdsListeners {
+		errs = append(errs, l.Close())
+	}
+	for _, t := range o.tasks {
+		errs = append(errs, t.stop())
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,206 @@
+package xds
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
+	"github.com/fairlead-platform/fairlead/internal/model/balance"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	// maxWeight is the weight of the endpoints with the largest share.
+	maxWeight = 100_000
+	// maxTotalWeight keeps sums of weights within the 32-bit integers that clients use.
+	maxTotalWeight = 1 << 30
+	// overprovisioning makes Envoy use standby endpoints only when no other endpoint is healthy. With
+	// the default, the unhealthy endpoints in a list would divert traffic to them.
+	overprovisioning = 10_000_000
+)
+
+// loadAssignment returns the endpoints of a cluster for a client in the given zone, and the number of
+// endpoints that it omits because xDS cannot express their addresses. v may be nil.
+//
+// Envoy follows the endpoints' weights. gRPC follows only those of localities, so each locality holds
+// endpoints of equal weight. They also have the same revision, because gRPC reports load by locality.
+func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3.ClusterLoadAssignment, omitted int) {
+	b := assignmentBuilder{
+		localities: map[localityKey]*endpointv3.LocalityLbEndpoints{}, listed: map[netip.AddrPort]bool{},
+		metadata: map[view.Verdict]*corev3.Metadata{},
+		out: &endpointv3.ClusterLoadAssignment{
+			ClusterName: t.String(),
+			Policy:      &endpointv3.ClusterLoadAssignment_Policy{OverprovisioningFactor: wrapperspb.UInt32(overprovisioning)},
+		},
+	}
+	if v == nil {
+		return b.out, 0
+	}
+	all := balance.Targets(v, t.tag, clientZone)
+	usable := slices.DeleteFunc(slices.Clone(all), func(x balance.Target) bool { return !socketAddress(x.Endpoint).IsValid() })
+	priority := uint32(0) // gRPC rejects gaps between priorities
+	for _, standby := range []bool{false, true} {
+		group := slices.DeleteFunc(slices.Clone(usable), func(x balance.Target) bool { return x.Standby != standby })
+		if len(group) > 0 {
+			b.addHealthy(group, priority)
+			priority++
+		}
+	}
+	revisions := v.TaggedRevisions(t.tag)
+	for i := range slices.Backward(v.Endpoints) {
+		if e := &v.Endpoints[i]; !e.InRotation() && (t.tag == "" || slices.Contains(revisions, e.Revision)) {
+			b.add(e, 0, 1, corev3.HealthStatus_UNHEALTHY)
+		}
+	}
+	return b.out, len(all) - len(usable)
+}
+
+// socketAddress returns an endpoint's IP address and port, or the zero value if it has a host name or
+// needs TLS. Clients reject a whole list that has such an address.
+func socketAddress(e *view.Endpoint) netip.AddrPort {
+	host, port, ok := balance.HostPort(e.Address)
+	ip, err := netip.ParseAddr(host)
+	if !ok || err != nil || ip.Zone() != "" {
+		return netip.AddrPort{}
+	}
+	return netip.AddrPortFrom(ip, port)
+}
+
+type assignmentBuilder struct {
+	out        *endpointv3.ClusterLoadAssignment
+	localities map[localityKey]*endpointv3.LocalityLbEndpoints
+	listed     map[netip.AddrPort]bool
+	metadata   map[view.Verdict]*corev3.Metadata
+}
+
+type localityKey struct {
+	region, zone, revision string
+	weight                 int
+	priority               uint32
+}
+
+func (b *assignmentBuilder) addHealthy(targets []balance.Target, priority uint32) {
+	largest := 0.0
+	for _, t := range targets {
+		largest = max(largest, t.Share)
+	}
+	scale := float64(min(maxWeight, maxTotalWeight/len(targets))) / largest
+	for _, t := range targets {
+		b.add(t.Endpoint, priority, uint32(max(1, math.Round(t.Share*scale))), corev3.HealthStatus_HEALTHY)
+	}
+}
+
+// add lists an endpoint, unless its address is unusable or already listed.
+func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, health corev3.HealthStatus) {
+	address := socketAddress(e)
+	if !address.IsValid() || b.listed[address] {
+		return
+	}
+	b.listed[address] = true
+	key := localityKey{e.Region, e.Zone, e.Revision, e.Weight, priority}
+	l := b.localities[key]
+	if l == nil {
+		l = &endpointv3.LocalityLbEndpoints{
+			Locality: &corev3.Locality{Region: e.Region, Zone: e.Zone, SubZone: e.Revision + "/" + strconv.Itoa(e.Weight)},
+			Priority: priority, LoadBalancingWeight: wrapperspb.UInt32(0),
+		}
+		b.localities[key], b.out.Endpoints = l, append(b.out.Endpoints, l)
+	}
+	if b.metadata[e.Verdict] == nil {
+		fields := map[string]*structpb.Value{"verdict": structpb.NewStringValue(string(e.Verdict))}
+		b.metadata[e.Verdict] = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{bootstrap.MetadataKey: {Fields: fields}}}
+	}
+	l.LoadBalancingWeight.Value += weight
+	l.LbEndpoints = append(l.LbEndpoints, &endpointv3.LbEndpoint{
+		HostIdentifier: &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: addressProto(address)}},
+		HealthStatus:   health, LoadBalancingWeight: wrapperspb.UInt32(weight), Metadata: b.metadata[e.Verdict],
+	})
+}
+
+// revisionOf returns the revision whose endpoints are in a locality.
+func revisionOf(l *corev3.Locality) string {
+	return l.GetSubZone()[:max(0, strings.LastIndexByte(l.GetSubZone(), '/'))]
+}
+
+func addressProto(a netip.AddrPort) *corev3.Address {
+	return &corev3.Address{Address: &corev3.Address_SocketAddress{SocketAddress: &corev3.SocketAddress{
+		Address: a.Addr().String(), PortSpecifier: &corev3.SocketAddress_PortValue{PortValue: uint32(a.Port())},
+	}}}
+}
+
+// endpointCache holds encoded endpoint lists, so that each is built once for all streams.
+type endpointCache struct {
+	mu       sync.Mutex
+	services map[string]*serviceEndpoints
+}
+
+// serviceEndpoints holds the endpoint lists that were built from one view of a service.
+type serviceEndpoints struct {
+	streams int // guarded by endpointCache.mu
+
+	mu        sync.Mutex
+	view      *view.Service
+	zones     map[string]bool
+	resources map[[2]string]*resource // by tag and client zone
+}
+
+// acquire returns a service's cache, which is kept until each caller has called release.
+func (c *endpointCache) acquire(service string) *serviceEndpoints {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.services[service] == nil {
+		c.services[service] = &serviceEndpoints{}
+	}
+	c.services[service].streams++
+	return c.services[service]
+}
+
+func (c *endpointCache) release(service string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.services[service].streams--; c.services[service].streams == 0 {
+		delete(c.services, service)
+	}
+}
+
+// get returns the encoded result of loadAssignment.
+func (s *serviceEndpoints) get(v *view.Service, t target, clientZone string) *resource {
+	if v == nil || t.tag != "" && v.TaggedRevisions(t.tag) == nil { // clients choose these names, so do not cache them
+		return endpointsResource(nil, t, "")
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.view != v {
+		s.view, s.zones, s.resources = v, map[string]bool{}, map[[2]string]*resource{}
+		for i := range v.Endpoints {
+			s.zones[v.Endpoints[i].Zone] = true
+		}
+	}
+	if !s.zones[clientZone] || t.tag != "" {
+		clientZone = ""
+	}
+	key := [2]string{t.tag, clientZone}
+	if s.resources[key] == nil {
+		s.resources[key] = endpointsResource(v, t, clientZone)
+	}
+	return s.resources[key]
+}
+
+func endpointsResource(v *view.Service, t target, clientZone string) *resource {
+	assignment, omitted := loadAssignment(v, t, clientZone)
+	r := newResource(assignment, t.service)
+	if omitted > 0 {
+		r.warning = fmt.Sprintf("xDS omits endpoints whose address is not IP:PORT (%d omitted)", omitted)
+	}
+	return r
+}

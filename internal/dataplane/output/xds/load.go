@@ -1,0 +1,113 @@
+package xds
+
+import (
+	"errors"
+	"io"
+	"net/netip"
+	"slices"
+	"time"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
+	"golang.org/x/time/rate"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	reportInterval = time.Second
+	// maxReportAge is the longest period that a report may cover. After a reconnection, the first report
+	// includes old requests, which say nothing about an instance's current health.
+	maxReportAge = 10 * time.Second
+)
+
+// StreamLoadStats receives a client's request counts.
+func (s *Server) StreamLoadStats(st loadstatsv3.LoadReportingService_StreamLoadStatsServer) error {
+	_, n, release, err := open(st.Context(), s, func() (*loadstatsv3.LoadStatsRequest, *corev3.Node, error) {
+		m, err := st.Recv()
+		return m, m.GetNode(), err
+	})
+	if err != nil {
+		return err
+	}
+	defer release()
+	err = st.Send(&loadstatsv3.LoadStatsResponse{
+		SendAllClusters: true, ReportEndpointGranularity: true, LoadReportingInterval: durationpb.New(reportInterval),
+	})
+	limiter := rate.NewLimiter(2*rate.Every(reportInterval), 4)
+	for err == nil {
+		var m *loadstatsv3.LoadStatsRequest
+		if m, err = st.Recv(); err == nil {
+			s.report(n, m.GetClusterStats())
+			err = limiter.Wait(st.Context())
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
+	var loads []downstream.Load
+	for _, c := range clusters[:min(len(clusters), maxNames)] {
+		if len(c.GetUpstreamLocalityStats()) == 0 || c.GetLoadReportInterval().AsDuration() > maxReportAge {
+			continue
+		}
+		if t, ok := parseTarget(c.GetClusterName()); ok {
+			loads = append(loads, loadsOf(s.cfg.Hub.View(n.identity, t.service), c)...)
+		}
+	}
+	if len(loads) == 0 {
+		return
+	}
+	result := "anonymous"
+	if s.cfg.Hub.Report(n.identity, n.zone, loads) {
+		result = "accepted"
+	}
+	s.metrics.reports.WithLabelValues(result).Inc()
+}
+
+// loadsOf attributes a cluster's request counts to the instances in v, which may be nil. Counts that do
+// not name an endpoint are attributed to the locality's revision, never to its instances.
+func loadsOf(v *view.Service, c *endpointv3.ClusterStats) (loads []downstream.Load) {
+	if v == nil {
+		return nil
+	}
+	byAddress, byRevision := map[netip.AddrPort]downstream.Counts{}, map[string]downstream.Counts{}
+	for _, l := range c.GetUpstreamLocalityStats() {
+		rest := byRevision[revisionOf(l.GetLocality())]
+		rest.InFlight += l.GetTotalRequestsInProgress()
+		if len(l.GetUpstreamEndpointStats()) == 0 {
+			rest.OK, rest.Failed = rest.OK+l.GetTotalSuccessfulRequests(), rest.Failed+l.GetTotalErrorRequests()
+		}
+		byRevision[revisionOf(l.GetLocality())] = rest
+		for _, e := range l.GetUpstreamEndpointStats() {
+			socket := e.GetAddress().GetSocketAddress()
+			if ip, err := netip.ParseAddr(socket.GetAddress()); err == nil {
+				address := netip.AddrPortFrom(ip, uint16(socket.GetPortValue()))
+				sum := byAddress[address]
+				byAddress[address] = downstream.Counts{OK: sum.OK + e.GetTotalSuccessfulRequests(), Failed: sum.Failed + e.GetTotalErrorRequests()}
+			}
+		}
+	}
+	for i := range slices.Backward(v.Endpoints) { // a restarted process takes over its predecessor's address
+		e := &v.Endpoints[i]
+		if counts := byRevision[e.Revision]; counts != (downstream.Counts{}) {
+			loads = append(loads, downstream.Load{Service: v.Name, Revision: e.Revision, Counts: counts})
+			delete(byRevision, e.Revision)
+		}
+		if len(byAddress) == 0 {
+			continue
+		}
+		address := socketAddress(e)
+		if counts := byAddress[address]; counts != (downstream.Counts{}) {
+			loads = append(loads, downstream.Load{Service: v.Name, Revision: e.Revision, Instance: e.ID, Counts: counts})
+		}
+		delete(byAddress, address)
+	}
+	return loads
+}

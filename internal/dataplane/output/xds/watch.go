@@ -1,0 +1,176 @@
+package xds
+
+import (
+	"maps"
+	"slices"
+)
+
+// resourceType is one of the xDS APIs that the server implements.
+type resourceType int
+
+// The resource types, in the order in which additions are sent.
+const (
+	cds resourceType = iota
+	eds
+	lds
+	rds
+	numTypes
+)
+
+var typeURLs = [numTypes]string{
+	"type.googleapis.com/envoy.config.cluster.v3.Cluster",
+	"type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
+	"type.googleapis.com/envoy.config.listener.v3.Listener",
+	"type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+}
+
+func (t resourceType) String() string { return [...]string{"CDS", "EDS", "LDS", "RDS"}[t] }
+
+// hasWildcard reports whether a client can subscribe to all resources of the type. A state-of-the-world
+// response of such a type lists all resources, and deletes those that it omits.
+func (t resourceType) hasWildcard() bool { return t == cds || t == lds }
+
+// request is a discovery request of either protocol variant.
+type request struct {
+	kind  resourceType
+	nonce string
+	nack  string // the error, if the client rejected the response with this nonce
+	// A state-of-the-world request lists all of its names in subscribe.
+	subscribe, unsubscribe []string
+	// resuming is set if the client has resources of this type. A delta client lists their versions.
+	resuming bool
+	versions map[string]string
+}
+
+// response is a discovery response of either protocol variant.
+type response struct {
+	kind      resourceType
+	nonce     string
+	resources map[string]*resource
+	removed   []string
+}
+
+// watch tracks a stream's subscription to one resource type, and the resources that the client has.
+type watch struct {
+	kind                resourceType
+	delta               bool
+	requested, answered bool
+	resuming            bool // the client has resources from an earlier stream
+	wildcard            bool
+	names               map[string]target // the valid names that the client subscribed to
+	desired             map[string]*resource
+	sent                map[string]*delivery
+	// awaited is the nonce of the last response until the client answers it. No other response is sent
+	// meanwhile, so a slow client skips versions instead of queuing them.
+	awaited string
+}
+
+// delivery is the state of the last version of a resource that was sent.
+type delivery struct {
+	*resource
+	nonce string // empty once the client has answered
+	nack  string
+}
+
+// update applies the subscription changes in r, and reports whether there were any. parse validates a
+// resource name.
+func (w *watch) update(r *request, parse func(string) (target, bool)) (changed bool) {
+	first, oldNames, oldWildcard := !w.requested, w.names, w.wildcard
+	if w.delta && !first && len(r.subscribe)+len(r.unsubscribe) == 0 {
+		return false
+	}
+	w.names = map[string]target{}
+	if w.delta {
+		maps.Copy(w.names, oldNames)
+	} else if len(r.subscribe) > 0 {
+		w.wildcard = false
+	}
+	for _, name := range r.unsubscribe {
+		w.wildcard = w.wildcard && name != "*"
+		delete(w.names, name)
+		delete(w.sent, name)
+	}
+	for _, name := range r.subscribe {
+		if name == "*" && w.kind.hasWildcard() {
+			w.wildcard = true
+		} else if t, ok := parse(name); ok {
+			w.names[name] = t
+		}
+		if w.delta { // the client may have dropped its copy
+			delete(w.sent, name)
+		}
+	}
+	if first {
+		w.requested, w.resuming = true, r.resuming
+		w.wildcard = w.wildcard || w.kind.hasWildcard() && len(r.subscribe) == 0
+		for name, version := range r.versions {
+			w.sent[name] = &delivery{resource: &resource{version: version}}
+		}
+	}
+	if !w.wildcard {
+		maps.DeleteFunc(w.sent, func(name string, _ *delivery) bool { _, ok := w.names[name]; return !ok })
+	}
+	if changed = first || w.delta || w.wildcard != oldWildcard || !maps.Equal(w.names, oldNames); changed {
+		w.awaited = "" // Envoy does not answer a response for which it no longer has a subscription
+	}
+	return changed
+}
+
+// recordAnswer applies the ACK or NACK in r.
+func (w *watch) recordAnswer(r *request) {
+	if r.nonce == "" {
+		return
+	}
+	if r.nonce == w.awaited {
+		w.awaited = ""
+	}
+	for _, d := range w.sent {
+		if d.nonce == r.nonce {
+			d.nonce, d.nack = "", r.nack
+		}
+	}
+}
+
+// next returns the response that brings the client up to date and records it as sent, or returns nil.
+// It removes resources only if remove is set. A rejected resource is not sent again until it changes.
+func (w *watch) next(nonce string, remove bool) *response {
+	if !w.requested || w.awaited != "" {
+		return nil
+	}
+	r := &response{kind: w.kind, nonce: nonce, resources: map[string]*resource{}}
+	for name, x := range w.desired {
+		if d := w.sent[name]; x != nil && (d == nil || d.version != x.version) {
+			r.resources[name] = x
+		}
+	}
+	for name := range w.sent {
+		if _, needed := w.desired[name]; !needed && remove {
+			r.removed = append(r.removed, name)
+			delete(w.sent, name)
+		}
+	}
+	slices.Sort(r.removed)
+	// Envoy does not finish starting until each wildcard has a response.
+	if len(r.resources)+len(r.removed) == 0 && (w.answered || !w.wildcard) {
+		w.answered = w.answered || len(w.sent) > 0
+		return nil
+	}
+	if !w.delta && w.kind.hasWildcard() {
+		for name, d := range w.sent {
+			if r.resources[name] == nil {
+				r.resources[name] = d.resource
+			}
+		}
+	}
+	for name, x := range r.resources {
+		w.sent[name] = &delivery{resource: x, nonce: nonce}
+	}
+	w.awaited, w.answered = nonce, true
+	return r
+}
+
+// accepted reports whether the client has acknowledged the desired version of a resource.
+func (w *watch) accepted(name string) bool {
+	x, d := w.desired[name], w.sent[name]
+	return x != nil && d != nil && d.version == x.version && d.nonce == "" && d.nack == ""
+}
