@@ -34,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -147,11 +148,15 @@ func (c *controlRole) wireComponents() {
 // newClientOutcomeHandler returns a handler that passes one client's outcome reports to discovery.
 // The handler returns false to close the client's stream.
 func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	id, err := reporterID(ctx)
+	role, name, err := peerRole(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return ingest.ClientHandler(c.discovery.NewClientReceiver(id)), nil
+	newHandler := func(id string, _ authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+		return ingest.ClientHandler(c.discovery.NewClientReceiver(id))
+	}
+	peer := authz.Caller{Role: role, Name: name}
+	return ingest.SplitByWorkload(peer.String(), peer, newHandler, c.discovery.CountDiscarded), nil
 }
 
 // reporterID returns "ROLE/NAME" for the client that is reporting outcomes. All instances of a

@@ -606,7 +606,7 @@ func (x *MergedOutcomes) GetLatency() []uint64 {
 // ClientFailures sums one client identity's reports, counting only reports with failures.
 type ClientFailures struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ROLE/NAME, from the reporter's certificate.
+	// ROLE/NAME, from the reporter's certificate, or agent/NAME/WORKLOAD.
 	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
 	Results  uint64 `protobuf:"varint,2,opt,name=results,proto3" json:"results,omitempty"`
 	Failed   uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`

@@ -72,6 +72,15 @@ func (a *aggregator) forgetService(service string) {
 	}
 }
 
+// newStreamHandler is like newReportHandler, for a client that may also report for its workloads.
+func (a *aggregator) newStreamHandler(reporterID string, peer authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+	return ingest.SplitByWorkload(reporterID, peer, a.newReportHandler, func(_ outcome.DiscardReason, rows int) {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.dropped += uint64(rows)
+	})
+}
+
 // newReportHandler returns a handler that merges one client's outcomes under reporterID. The handler
 // skips services that the client is not allowed to call. It always returns true (accepted).
 func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -74,4 +76,29 @@ func TestAggregator_LogsRejectionAndClosesStreams(t *testing.T) {
 			t.Errorf("log = %q, want the rejection reason", logged.String())
 		}
 	})
+}
+
+func TestAggregator_WorkloadsAreReporters(t *testing.T) {
+	for role, want := range map[string][]string{"agent": {"agent/m/a", "agent/m/b"}, "caller": {"caller/m"}} {
+		f := newAggregator(slog.New(slog.DiscardHandler))
+		f.indexView(&view.Service{
+			Name: "s", Endpoints: []view.Endpoint{{ID: "i"}},
+			Attributes: view.Attributes{Callers: []string{"agent/m/a", "agent/m/b", "caller/m"}},
+		})
+		handle := f.newStreamHandler(role+"/m", authz.Caller{Role: role, Name: "m"})
+		workloads := append(slices.Repeat([]string{"a"}, outcome.MaxBatches+3), "b", "c")
+		for i, w := range workloads {
+			handle(&pb.ReportOutcomesRequest{Sequence: uint64(i + 1), Workload: w, Rows: []*pb.InstanceOutcomes{{Instance: "i", Failed: 1}}})
+		}
+		row := f.flush().GetRows()[0]
+		var got []string
+		for _, s := range row.GetTotal().GetSources() {
+			got = append(got, s.GetIdentity())
+		}
+		// Workload a exceeds only its own batch limit, and the policy denies the agent's workload c.
+		requests := map[string]uint32{"agent": outcome.MaxBatches + 1, "caller": outcome.MaxBatches + 2}[role]
+		if !slices.Equal(got, want) || row.GetRequests() != requests {
+			t.Errorf("%s: %d requests from %v, want %d from %v", role, row.GetRequests(), got, requests, want)
+		}
+	}
 }

@@ -155,7 +155,7 @@ func (r *Relay) newReportHandler(ctx context.Context) (func(*pb.ReportOutcomesRe
 		return nil, err
 	}
 	role, name, err := r.cfg.Peer(ctx)
-	return r.outcomes.newReportHandler(id, authz.Caller{Role: role, Name: name}), err
+	return r.outcomes.newStreamHandler(id, authz.Caller{Role: role, Name: name}), err
 }
 
 // Connected reports whether the relay is connected to the control plane.

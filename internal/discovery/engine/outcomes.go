@@ -55,10 +55,20 @@ func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
 	return x
 }
 
-// NewClientReceiver returns a receiver for one client's outcomes. identity has the form ROLE/NAME.
+// NewClientReceiver returns a receiver for one client's outcomes. identity has the form ROLE/NAME or
+// agent/NAME/WORKLOAD.
 func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	role, name, _ := strings.Cut(identity, "/")
-	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: authz.Caller{Role: role, Name: name}}
+	name, workload, _ := strings.Cut(name, "/")
+	caller := authz.Caller{Role: role, Name: name, Workload: workload}
+	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller}
+}
+
+// CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
+func (e *Engine) CountDiscarded(reason outcome.DiscardReason, n int) {
+	if t := e.currentLeaderState(); t != nil {
+		t.ingest.CountDiscarded(reason, n)
+	}
 }
 
 // SetCaller sets the client zone and revision to which later reports are attributed.

@@ -32,7 +32,10 @@ func TestPolicy_AllowedCallersArePublishedAndEnforced(t *testing.T) {
 		}
 		discarded := func() uint64 { return l.currentLeaderState().ingest.Discarded()[outcome.NotAllowed] }
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
-		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
+		for identity, allowed := range map[string]bool{
+			"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false,
+			"agent/m1/job": true, "agent/m1/other": false, "agent/m2/job": false,
+		} {
 			old := discarded()
 			if !l.NewClientReceiver(identity).Submit(1, seen) {
 				t.Fatalf("report from %s was rejected", identity)

@@ -33,7 +33,7 @@ func (s Sample) Halved() Sample {
 // ClientFailures holds one client's request counts for an instance. Reports in which nothing failed
 // are not counted.
 type ClientFailures struct {
-	Identity string // ROLE/NAME
+	Identity string // ROLE/NAME or agent/NAME/WORKLOAD
 	Sample
 }
 

@@ -44,6 +44,7 @@ var stringRules = map[string]stringRule{
 
 	"ReportOutcomesRequest.zone":     singleLine(maxLabelBytes),
 	"ReportOutcomesRequest.revision": singleLine(maxLabelBytes),
+	"ReportOutcomesRequest.workload": singleLine(maxIdentifierBytes), // a bad name must not end the stream
 	"DependencyReport.name":          singleLine(maxIdentifierBytes),
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
