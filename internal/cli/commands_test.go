@@ -308,7 +308,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
 		{"clients routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
-		{"instances hello", "guards health instances observing service"},
+		{"instances hello", "guards health instances observing service traffic"},
 		{"health history hello", "incompleteReason policies transitions"},
 		{"contract get hello", "contract declared service"},
 		{"health flaps hello", "changes observing quarantines service"},

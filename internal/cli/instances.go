@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -25,9 +26,25 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		}
 		c.out.printTable("INSTANCE SLOT VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
+		if len(m.GetTraffic()) > 0 {
+			c.out.printTable("REVISION REQUESTS/S ERRORS IN-FLIGHT", trafficRows(m.GetTraffic()))
+			c.out.line("")
+		}
 		c.out.printHealth(m.GetHealth())
 		c.out.printFractionGuards(cmd.Name, m.GetGuards())
 	})
+}
+
+// trafficRows formats each revision's request rate, error rate and requests in flight.
+func trafficRows(traffic []*fairleadv1.RevisionTraffic) (rows [][]string) {
+	for _, t := range traffic {
+		rate, failed := t.GetRequestsPerSecond(), "-"
+		if rate > 0 {
+			failed = fmt.Sprintf("%.1f%%", 100*t.GetErrorsPerSecond()/rate)
+		}
+		rows = append(rows, []string{cmp.Or(t.GetRevision(), "-"), fmt.Sprintf("%.1f", rate), failed, fmt.Sprintf("%.1f", t.GetInFlight())})
+	}
+	return rows
 }
 
 // signalsText formats the kinds of evidence that are arriving, such as "probes, requests (1s ago)".

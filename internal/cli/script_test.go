@@ -285,6 +285,10 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 
 func (p *fakeServer) SignalMismatches(string) []engine.SignalMismatch { return nil }
 
+func (p *fakeServer) Traffic(string) []engine.RevisionTraffic {
+	return []engine.RevisionTraffic{{Revision: "hello-00001", Requests: 50, Errors: 2, InFlight: 3, UnattributedRequests: 40}}
+}
+
 func (p *fakeServer) FractionGuards(string) []engine.FractionGuardStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()

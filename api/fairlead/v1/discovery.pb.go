@@ -139,8 +139,10 @@ type ListInstancesResponse struct {
 	// False if this replica is not the leader or has no health data yet.
 	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
 	// The active fraction guards.
-	Guards        []*FractionGuardStatus `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
-	Health        *ServiceHealth         `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	Guards []*FractionGuardStatus `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
+	Health *ServiceHealth         `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
+	// The revisions that received requests recently, sorted by name.
+	Traffic       []*RevisionTraffic `protobuf:"bytes,6,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -210,6 +212,102 @@ func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
+func (x *ListInstancesResponse) GetTraffic() []*RevisionTraffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+// RevisionTraffic is the mean traffic that all clients reported for a revision in the last 30
+// seconds. The figures are not capped per reporter, and verdicts do not use them.
+type RevisionTraffic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty for a service without revisions.
+	Revision          string  `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	RequestsPerSecond float64 `protobuf:"fixed64,2,opt,name=requests_per_second,json=requestsPerSecond,proto3" json:"requests_per_second,omitempty"`
+	ErrorsPerSecond   float64 `protobuf:"fixed64,3,opt,name=errors_per_second,json=errorsPerSecond,proto3" json:"errors_per_second,omitempty"`
+	InFlight          float64 `protobuf:"fixed64,4,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// The parts of the rates from clients that do not report which instances they called, such as
+	// proxyless gRPC clients.
+	UnattributedRequestsPerSecond float64 `protobuf:"fixed64,5,opt,name=unattributed_requests_per_second,json=unattributedRequestsPerSecond,proto3" json:"unattributed_requests_per_second,omitempty"`
+	UnattributedErrorsPerSecond   float64 `protobuf:"fixed64,6,opt,name=unattributed_errors_per_second,json=unattributedErrorsPerSecond,proto3" json:"unattributed_errors_per_second,omitempty"`
+	unknownFields                 protoimpl.UnknownFields
+	sizeCache                     protoimpl.SizeCache
+}
+
+func (x *RevisionTraffic) Reset() {
+	*x = RevisionTraffic{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionTraffic) ProtoMessage() {}
+
+func (x *RevisionTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionTraffic.ProtoReflect.Descriptor instead.
+func (*RevisionTraffic) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RevisionTraffic) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *RevisionTraffic) GetRequestsPerSecond() float64 {
+	if x != nil {
+		return x.RequestsPerSecond
+	}
+	return 0
+}
+
+func (x *RevisionTraffic) GetErrorsPerSecond() float64 {
+	if x != nil {
+		return x.ErrorsPerSecond
+	}
+	return 0
+}
+
+func (x *RevisionTraffic) GetInFlight() float64 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
+func (x *RevisionTraffic) GetUnattributedRequestsPerSecond() float64 {
+	if x != nil {
+		return x.UnattributedRequestsPerSecond
+	}
+	return 0
+}
+
+func (x *RevisionTraffic) GetUnattributedErrorsPerSecond() float64 {
+	if x != nil {
+		return x.UnattributedErrorsPerSecond
+	}
+	return 0
+}
+
 // FractionGuardStatus describes a fraction guard that is active because too few of a request
 // group's instances in a zone are healthy.
 type FractionGuardStatus struct {
@@ -234,7 +332,7 @@ type FractionGuardStatus struct {
 
 func (x *FractionGuardStatus) Reset() {
 	*x = FractionGuardStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +344,7 @@ func (x *FractionGuardStatus) String() string {
 func (*FractionGuardStatus) ProtoMessage() {}
 
 func (x *FractionGuardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[2]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +357,7 @@ func (x *FractionGuardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FractionGuardStatus.ProtoReflect.Descriptor instead.
 func (*FractionGuardStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FractionGuardStatus) GetGroup() string {
@@ -355,7 +453,7 @@ type InstanceHealth struct {
 
 func (x *InstanceHealth) Reset() {
 	*x = InstanceHealth{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -367,7 +465,7 @@ func (x *InstanceHealth) String() string {
 func (*InstanceHealth) ProtoMessage() {}
 
 func (x *InstanceHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -380,7 +478,7 @@ func (x *InstanceHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHealth.ProtoReflect.Descriptor instead.
 func (*InstanceHealth) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *InstanceHealth) GetId() string {
@@ -496,7 +594,7 @@ type Confidence struct {
 
 func (x *Confidence) Reset() {
 	*x = Confidence{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +606,7 @@ func (x *Confidence) String() string {
 func (*Confidence) ProtoMessage() {}
 
 func (x *Confidence) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[4]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +619,7 @@ func (x *Confidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confidence.ProtoReflect.Descriptor instead.
 func (*Confidence) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Confidence) GetFreshClasses() []string {
@@ -555,7 +653,7 @@ type ExplainInstanceRequest struct {
 
 func (x *ExplainInstanceRequest) Reset() {
 	*x = ExplainInstanceRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -567,7 +665,7 @@ func (x *ExplainInstanceRequest) String() string {
 func (*ExplainInstanceRequest) ProtoMessage() {}
 
 func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[5]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -580,7 +678,7 @@ func (x *ExplainInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ExplainInstanceRequest) GetService() string {
@@ -624,7 +722,7 @@ type ExplainInstanceResponse struct {
 
 func (x *ExplainInstanceResponse) Reset() {
 	*x = ExplainInstanceResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -636,7 +734,7 @@ func (x *ExplainInstanceResponse) String() string {
 func (*ExplainInstanceResponse) ProtoMessage() {}
 
 func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[6]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -649,7 +747,7 @@ func (x *ExplainInstanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainInstanceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainInstanceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ExplainInstanceResponse) GetService() string {
@@ -746,7 +844,7 @@ type RequestStats struct {
 
 func (x *RequestStats) Reset() {
 	*x = RequestStats{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +856,7 @@ func (x *RequestStats) String() string {
 func (*RequestStats) ProtoMessage() {}
 
 func (x *RequestStats) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[7]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +869,7 @@ func (x *RequestStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestStats.ProtoReflect.Descriptor instead.
 func (*RequestStats) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RequestStats) GetRequests() uint32 {
@@ -822,7 +920,7 @@ type ListTransitionsRequest struct {
 
 func (x *ListTransitionsRequest) Reset() {
 	*x = ListTransitionsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +932,7 @@ func (x *ListTransitionsRequest) String() string {
 func (*ListTransitionsRequest) ProtoMessage() {}
 
 func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[8]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +945,7 @@ func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListTransitionsRequest) GetService() string {
@@ -884,7 +982,7 @@ type ListTransitionsResponse struct {
 
 func (x *ListTransitionsResponse) Reset() {
 	*x = ListTransitionsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +994,7 @@ func (x *ListTransitionsResponse) String() string {
 func (*ListTransitionsResponse) ProtoMessage() {}
 
 func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[9]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +1007,7 @@ func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListTransitionsResponse) GetTransitions() []*Transition {
@@ -948,7 +1046,7 @@ type PolicyChange struct {
 
 func (x *PolicyChange) Reset() {
 	*x = PolicyChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1058,7 @@ func (x *PolicyChange) String() string {
 func (*PolicyChange) ProtoMessage() {}
 
 func (x *PolicyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[10]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1071,7 @@ func (x *PolicyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PolicyChange.ProtoReflect.Descriptor instead.
 func (*PolicyChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
@@ -1024,7 +1122,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1134,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[11]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1147,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Transition) GetAt() *timestamppb.Timestamp {
@@ -1131,7 +1229,7 @@ type GetContractRequest struct {
 
 func (x *GetContractRequest) Reset() {
 	*x = GetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1241,7 @@ func (x *GetContractRequest) String() string {
 func (*GetContractRequest) ProtoMessage() {}
 
 func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[12]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1254,7 @@ func (x *GetContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContractRequest.ProtoReflect.Descriptor instead.
 func (*GetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetContractRequest) GetService() string {
@@ -1178,7 +1276,7 @@ type GetContractResponse struct {
 
 func (x *GetContractResponse) Reset() {
 	*x = GetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +1288,7 @@ func (x *GetContractResponse) String() string {
 func (*GetContractResponse) ProtoMessage() {}
 
 func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[13]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +1301,7 @@ func (x *GetContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContractResponse.ProtoReflect.Descriptor instead.
 func (*GetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetContractResponse) GetService() string {
@@ -1237,7 +1335,7 @@ type SetContractRequest struct {
 
 func (x *SetContractRequest) Reset() {
 	*x = SetContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1347,7 @@ func (x *SetContractRequest) String() string {
 func (*SetContractRequest) ProtoMessage() {}
 
 func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[14]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1360,7 @@ func (x *SetContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContractRequest.ProtoReflect.Descriptor instead.
 func (*SetContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetContractRequest) GetService() string {
@@ -1289,7 +1387,7 @@ type SetContractResponse struct {
 
 func (x *SetContractResponse) Reset() {
 	*x = SetContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1399,7 @@ func (x *SetContractResponse) String() string {
 func (*SetContractResponse) ProtoMessage() {}
 
 func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[15]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1412,7 @@ func (x *SetContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContractResponse.ProtoReflect.Descriptor instead.
 func (*SetContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetContractResponse) GetContract() *HealthContract {
@@ -1364,7 +1462,7 @@ type HealthContract struct {
 
 func (x *HealthContract) Reset() {
 	*x = HealthContract{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1474,7 @@ func (x *HealthContract) String() string {
 func (*HealthContract) ProtoMessage() {}
 
 func (x *HealthContract) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[16]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1487,7 @@ func (x *HealthContract) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthContract.ProtoReflect.Descriptor instead.
 func (*HealthContract) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HealthContract) GetProfile() *HealthProfile {
@@ -1524,7 +1622,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1634,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[17]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1647,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HealthCheck) GetKind() string {
@@ -1578,7 +1676,7 @@ type HealthProfile struct {
 
 func (x *HealthProfile) Reset() {
 	*x = HealthProfile{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1688,7 @@ func (x *HealthProfile) String() string {
 func (*HealthProfile) ProtoMessage() {}
 
 func (x *HealthProfile) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[18]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1701,7 @@ func (x *HealthProfile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthProfile.ProtoReflect.Descriptor instead.
 func (*HealthProfile) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HealthProfile) GetProbe() bool {
@@ -1641,7 +1739,7 @@ type HealthDependency struct {
 
 func (x *HealthDependency) Reset() {
 	*x = HealthDependency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1653,7 +1751,7 @@ func (x *HealthDependency) String() string {
 func (*HealthDependency) ProtoMessage() {}
 
 func (x *HealthDependency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[19]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1666,7 +1764,7 @@ func (x *HealthDependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthDependency.ProtoReflect.Descriptor instead.
 func (*HealthDependency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HealthDependency) GetName() string {
@@ -1698,7 +1796,7 @@ type ListProbersRequest struct {
 
 func (x *ListProbersRequest) Reset() {
 	*x = ListProbersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1808,7 @@ func (x *ListProbersRequest) String() string {
 func (*ListProbersRequest) ProtoMessage() {}
 
 func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[20]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1821,7 @@ func (x *ListProbersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersRequest.ProtoReflect.Descriptor instead.
 func (*ListProbersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
 }
 
 type ListProbersResponse struct {
@@ -1739,7 +1837,7 @@ type ListProbersResponse struct {
 
 func (x *ListProbersResponse) Reset() {
 	*x = ListProbersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1849,7 @@ func (x *ListProbersResponse) String() string {
 func (*ListProbersResponse) ProtoMessage() {}
 
 func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[21]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1862,7 @@ func (x *ListProbersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProbersResponse.ProtoReflect.Descriptor instead.
 func (*ListProbersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListProbersResponse) GetProbers() []*ProberStatus {
@@ -1812,7 +1910,7 @@ type ProberStatus struct {
 
 func (x *ProberStatus) Reset() {
 	*x = ProberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1922,7 @@ func (x *ProberStatus) String() string {
 func (*ProberStatus) ProtoMessage() {}
 
 func (x *ProberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[22]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1935,7 @@ func (x *ProberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberStatus.ProtoReflect.Descriptor instead.
 func (*ProberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ProberStatus) GetName() string {
@@ -1934,7 +2032,7 @@ type PrepareDrillRequest struct {
 
 func (x *PrepareDrillRequest) Reset() {
 	*x = PrepareDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1946,7 +2044,7 @@ func (x *PrepareDrillRequest) String() string {
 func (*PrepareDrillRequest) ProtoMessage() {}
 
 func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[23]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1959,7 +2057,7 @@ func (x *PrepareDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillRequest.ProtoReflect.Descriptor instead.
 func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
@@ -1982,7 +2080,7 @@ type PrepareDrillResponse struct {
 
 func (x *PrepareDrillResponse) Reset() {
 	*x = PrepareDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2092,7 @@ func (x *PrepareDrillResponse) String() string {
 func (*PrepareDrillResponse) ProtoMessage() {}
 
 func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[24]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2105,7 @@ func (x *PrepareDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareDrillResponse.ProtoReflect.Descriptor instead.
 func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PrepareDrillResponse) GetDuration() *durationpb.Duration {
@@ -2041,7 +2139,7 @@ type StartDrillRequest struct {
 
 func (x *StartDrillRequest) Reset() {
 	*x = StartDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2151,7 @@ func (x *StartDrillRequest) String() string {
 func (*StartDrillRequest) ProtoMessage() {}
 
 func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[25]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2164,7 @@ func (x *StartDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillRequest.ProtoReflect.Descriptor instead.
 func (*StartDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartDrillRequest) GetDuration() *durationpb.Duration {
@@ -2085,7 +2183,7 @@ type StartDrillResponse struct {
 
 func (x *StartDrillResponse) Reset() {
 	*x = StartDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2097,7 +2195,7 @@ func (x *StartDrillResponse) String() string {
 func (*StartDrillResponse) ProtoMessage() {}
 
 func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[26]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2110,7 +2208,7 @@ func (x *StartDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartDrillResponse.ProtoReflect.Descriptor instead.
 func (*StartDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StartDrillResponse) GetDrill() *Drill {
@@ -2128,7 +2226,7 @@ type GetDrillRequest struct {
 
 func (x *GetDrillRequest) Reset() {
 	*x = GetDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2238,7 @@ func (x *GetDrillRequest) String() string {
 func (*GetDrillRequest) ProtoMessage() {}
 
 func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[27]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2251,7 @@ func (x *GetDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillRequest.ProtoReflect.Descriptor instead.
 func (*GetDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
 }
 
 type GetDrillResponse struct {
@@ -2165,7 +2263,7 @@ type GetDrillResponse struct {
 
 func (x *GetDrillResponse) Reset() {
 	*x = GetDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2275,7 @@ func (x *GetDrillResponse) String() string {
 func (*GetDrillResponse) ProtoMessage() {}
 
 func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[28]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2288,7 @@ func (x *GetDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDrillResponse.ProtoReflect.Descriptor instead.
 func (*GetDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetDrillResponse) GetDrill() *Drill {
@@ -2208,7 +2306,7 @@ type StopDrillRequest struct {
 
 func (x *StopDrillRequest) Reset() {
 	*x = StopDrillRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2220,7 +2318,7 @@ func (x *StopDrillRequest) String() string {
 func (*StopDrillRequest) ProtoMessage() {}
 
 func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2233,7 +2331,7 @@ func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillRequest.ProtoReflect.Descriptor instead.
 func (*StopDrillRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
 type StopDrillResponse struct {
@@ -2244,7 +2342,7 @@ type StopDrillResponse struct {
 
 func (x *StopDrillResponse) Reset() {
 	*x = StopDrillResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2354,7 @@ func (x *StopDrillResponse) String() string {
 func (*StopDrillResponse) ProtoMessage() {}
 
 func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2367,7 @@ func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopDrillResponse.ProtoReflect.Descriptor instead.
 func (*StopDrillResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
 }
 
 // Drill is the status of a simulated control-plane outage.
@@ -2301,7 +2399,7 @@ type Drill struct {
 
 func (x *Drill) Reset() {
 	*x = Drill{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2313,7 +2411,7 @@ func (x *Drill) String() string {
 func (*Drill) ProtoMessage() {}
 
 func (x *Drill) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[31]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2326,7 +2424,7 @@ func (x *Drill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drill.ProtoReflect.Descriptor instead.
 func (*Drill) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Drill) GetId() string {
@@ -2436,7 +2534,7 @@ type DrillRouter struct {
 
 func (x *DrillRouter) Reset() {
 	*x = DrillRouter{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2546,7 @@ func (x *DrillRouter) String() string {
 func (*DrillRouter) ProtoMessage() {}
 
 func (x *DrillRouter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[32]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2559,7 @@ func (x *DrillRouter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRouter.ProtoReflect.Descriptor instead.
 func (*DrillRouter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DrillRouter) GetRole() string {
@@ -2550,7 +2648,7 @@ type DrillParticipant struct {
 
 func (x *DrillParticipant) Reset() {
 	*x = DrillParticipant{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2562,7 +2660,7 @@ func (x *DrillParticipant) String() string {
 func (*DrillParticipant) ProtoMessage() {}
 
 func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2575,7 +2673,7 @@ func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillParticipant.ProtoReflect.Descriptor instead.
 func (*DrillParticipant) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DrillParticipant) GetRole() string {
@@ -2673,7 +2771,7 @@ type DrillVerdict struct {
 
 func (x *DrillVerdict) Reset() {
 	*x = DrillVerdict{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2685,7 +2783,7 @@ func (x *DrillVerdict) String() string {
 func (*DrillVerdict) ProtoMessage() {}
 
 func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[34]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2698,7 +2796,7 @@ func (x *DrillVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillVerdict.ProtoReflect.Descriptor instead.
 func (*DrillVerdict) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DrillVerdict) GetPassed() bool {
@@ -2782,7 +2880,7 @@ type ListSubscribersRequest struct {
 
 func (x *ListSubscribersRequest) Reset() {
 	*x = ListSubscribersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2892,7 @@ func (x *ListSubscribersRequest) String() string {
 func (*ListSubscribersRequest) ProtoMessage() {}
 
 func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[35]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2905,7 @@ func (x *ListSubscribersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersRequest.ProtoReflect.Descriptor instead.
 func (*ListSubscribersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListSubscribersRequest) GetService() string {
@@ -2846,7 +2944,7 @@ type ListSubscribersResponse struct {
 
 func (x *ListSubscribersResponse) Reset() {
 	*x = ListSubscribersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +2956,7 @@ func (x *ListSubscribersResponse) String() string {
 func (*ListSubscribersResponse) ProtoMessage() {}
 
 func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[36]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +2969,7 @@ func (x *ListSubscribersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSubscribersResponse.ProtoReflect.Descriptor instead.
 func (*ListSubscribersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListSubscribersResponse) GetService() string {
@@ -2943,7 +3041,7 @@ type AcknowledgedVersion struct {
 
 func (x *AcknowledgedVersion) Reset() {
 	*x = AcknowledgedVersion{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2955,7 +3053,7 @@ func (x *AcknowledgedVersion) String() string {
 func (*AcknowledgedVersion) ProtoMessage() {}
 
 func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2968,7 +3066,7 @@ func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgedVersion.ProtoReflect.Descriptor instead.
 func (*AcknowledgedVersion) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AcknowledgedVersion) GetVersion() string {
@@ -3025,7 +3123,7 @@ type SubscriberStatus struct {
 
 func (x *SubscriberStatus) Reset() {
 	*x = SubscriberStatus{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3135,7 @@ func (x *SubscriberStatus) String() string {
 func (*SubscriberStatus) ProtoMessage() {}
 
 func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3148,7 @@ func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberStatus.ProtoReflect.Descriptor instead.
 func (*SubscriberStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SubscriberStatus) GetRole() string {
@@ -3169,7 +3267,7 @@ type ListRoutersRequest struct {
 
 func (x *ListRoutersRequest) Reset() {
 	*x = ListRoutersRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3181,7 +3279,7 @@ func (x *ListRoutersRequest) String() string {
 func (*ListRoutersRequest) ProtoMessage() {}
 
 func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[39]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3194,7 +3292,7 @@ func (x *ListRoutersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutersRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListRoutersRequest) GetService() string {
@@ -3235,7 +3333,7 @@ type ListRoutersResponse struct {
 
 func (x *ListRoutersResponse) Reset() {
 	*x = ListRoutersResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3247,7 +3345,7 @@ func (x *ListRoutersResponse) String() string {
 func (*ListRoutersResponse) ProtoMessage() {}
 
 func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[40]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3260,7 +3358,7 @@ func (x *ListRoutersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutersResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutersResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListRoutersResponse) GetService() string {
@@ -3353,7 +3451,7 @@ type Router struct {
 
 func (x *Router) Reset() {
 	*x = Router{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3365,7 +3463,7 @@ func (x *Router) String() string {
 func (*Router) ProtoMessage() {}
 
 func (x *Router) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[41]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3378,7 +3476,7 @@ func (x *Router) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Router.ProtoReflect.Descriptor instead.
 func (*Router) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Router) GetRole() string {
@@ -3474,7 +3572,7 @@ type GetPropagationRequest struct {
 
 func (x *GetPropagationRequest) Reset() {
 	*x = GetPropagationRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3486,7 +3584,7 @@ func (x *GetPropagationRequest) String() string {
 func (*GetPropagationRequest) ProtoMessage() {}
 
 func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[42]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3499,7 +3597,7 @@ func (x *GetPropagationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationRequest.ProtoReflect.Descriptor instead.
 func (*GetPropagationRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetPropagationRequest) GetService() string {
@@ -3531,7 +3629,7 @@ type GetPropagationResponse struct {
 
 func (x *GetPropagationResponse) Reset() {
 	*x = GetPropagationResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3641,7 @@ func (x *GetPropagationResponse) String() string {
 func (*GetPropagationResponse) ProtoMessage() {}
 
 func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[43]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3654,7 @@ func (x *GetPropagationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPropagationResponse.ProtoReflect.Descriptor instead.
 func (*GetPropagationResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetPropagationResponse) GetService() string {
@@ -3646,7 +3744,7 @@ type PropagationLatency struct {
 
 func (x *PropagationLatency) Reset() {
 	*x = PropagationLatency{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3756,7 @@ func (x *PropagationLatency) String() string {
 func (*PropagationLatency) ProtoMessage() {}
 
 func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[44]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3769,7 @@ func (x *PropagationLatency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationLatency.ProtoReflect.Descriptor instead.
 func (*PropagationLatency) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PropagationLatency) GetKind() string {
@@ -3725,7 +3823,7 @@ type PropagationObjective struct {
 
 func (x *PropagationObjective) Reset() {
 	*x = PropagationObjective{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3737,7 +3835,7 @@ func (x *PropagationObjective) String() string {
 func (*PropagationObjective) ProtoMessage() {}
 
 func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3848,7 @@ func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PropagationObjective.ProtoReflect.Descriptor instead.
 func (*PropagationObjective) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PropagationObjective) GetKind() string {
@@ -3804,7 +3902,7 @@ type ListFlapsRequest struct {
 
 func (x *ListFlapsRequest) Reset() {
 	*x = ListFlapsRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3914,7 @@ func (x *ListFlapsRequest) String() string {
 func (*ListFlapsRequest) ProtoMessage() {}
 
 func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[46]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +3927,7 @@ func (x *ListFlapsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsRequest.ProtoReflect.Descriptor instead.
 func (*ListFlapsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListFlapsRequest) GetService() string {
@@ -3854,7 +3952,7 @@ type ListFlapsResponse struct {
 
 func (x *ListFlapsResponse) Reset() {
 	*x = ListFlapsResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3964,7 @@ func (x *ListFlapsResponse) String() string {
 func (*ListFlapsResponse) ProtoMessage() {}
 
 func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[47]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3977,7 @@ func (x *ListFlapsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFlapsResponse.ProtoReflect.Descriptor instead.
 func (*ListFlapsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListFlapsResponse) GetService() string {
@@ -3925,7 +4023,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3937,7 +4035,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[48]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3950,7 +4048,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Quarantine) GetInstance() string {
@@ -3996,7 +4094,7 @@ type DiffRuntimeRequest struct {
 
 func (x *DiffRuntimeRequest) Reset() {
 	*x = DiffRuntimeRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4106,7 @@ func (x *DiffRuntimeRequest) String() string {
 func (*DiffRuntimeRequest) ProtoMessage() {}
 
 func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[49]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4119,7 @@ func (x *DiffRuntimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeRequest.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
 }
 
 type DiffRuntimeResponse struct {
@@ -4036,7 +4134,7 @@ type DiffRuntimeResponse struct {
 
 func (x *DiffRuntimeResponse) Reset() {
 	*x = DiffRuntimeResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4146,7 @@ func (x *DiffRuntimeResponse) String() string {
 func (*DiffRuntimeResponse) ProtoMessage() {}
 
 func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[50]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4159,7 @@ func (x *DiffRuntimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRuntimeResponse.ProtoReflect.Descriptor instead.
 func (*DiffRuntimeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DiffRuntimeResponse) GetSources() []*RuntimeSource {
@@ -4106,7 +4204,7 @@ type RuntimeSource struct {
 
 func (x *RuntimeSource) Reset() {
 	*x = RuntimeSource{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4216,7 @@ func (x *RuntimeSource) String() string {
 func (*RuntimeSource) ProtoMessage() {}
 
 func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[51]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4229,7 @@ func (x *RuntimeSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeSource.ProtoReflect.Descriptor instead.
 func (*RuntimeSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RuntimeSource) GetSource() string {
@@ -4193,7 +4291,7 @@ type RuntimeDifference struct {
 
 func (x *RuntimeDifference) Reset() {
 	*x = RuntimeDifference{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4303,7 @@ func (x *RuntimeDifference) String() string {
 func (*RuntimeDifference) ProtoMessage() {}
 
 func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[52]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4316,7 @@ func (x *RuntimeDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuntimeDifference.ProtoReflect.Descriptor instead.
 func (*RuntimeDifference) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RuntimeDifference) GetSource() string {
@@ -4282,7 +4380,7 @@ type TestContractRequest struct {
 
 func (x *TestContractRequest) Reset() {
 	*x = TestContractRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4294,7 +4392,7 @@ func (x *TestContractRequest) String() string {
 func (*TestContractRequest) ProtoMessage() {}
 
 func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[53]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4307,7 +4405,7 @@ func (x *TestContractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractRequest.ProtoReflect.Descriptor instead.
 func (*TestContractRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TestContractRequest) GetService() string {
@@ -4361,7 +4459,7 @@ type TestContractResponse struct {
 
 func (x *TestContractResponse) Reset() {
 	*x = TestContractResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4471,7 @@ func (x *TestContractResponse) String() string {
 func (*TestContractResponse) ProtoMessage() {}
 
 func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[54]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4484,7 @@ func (x *TestContractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestContractResponse.ProtoReflect.Descriptor instead.
 func (*TestContractResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TestContractResponse) GetService() string {
@@ -4494,7 +4592,7 @@ type ReplayedEjection struct {
 
 func (x *ReplayedEjection) Reset() {
 	*x = ReplayedEjection{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4506,7 +4604,7 @@ func (x *ReplayedEjection) String() string {
 func (*ReplayedEjection) ProtoMessage() {}
 
 func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4519,7 +4617,7 @@ func (x *ReplayedEjection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplayedEjection.ProtoReflect.Descriptor instead.
 func (*ReplayedEjection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplayedEjection) GetInstance() string {
@@ -4573,7 +4671,7 @@ type GuardActivation struct {
 
 func (x *GuardActivation) Reset() {
 	*x = GuardActivation{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4585,7 +4683,7 @@ func (x *GuardActivation) String() string {
 func (*GuardActivation) ProtoMessage() {}
 
 func (x *GuardActivation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4598,7 +4696,7 @@ func (x *GuardActivation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardActivation.ProtoReflect.Descriptor instead.
 func (*GuardActivation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GuardActivation) GetAt() *timestamppb.Timestamp {
@@ -4653,7 +4751,7 @@ type SetStaticServiceRequest struct {
 
 func (x *SetStaticServiceRequest) Reset() {
 	*x = SetStaticServiceRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4763,7 @@ func (x *SetStaticServiceRequest) String() string {
 func (*SetStaticServiceRequest) ProtoMessage() {}
 
 func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4776,7 @@ func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStaticServiceRequest.ProtoReflect.Descriptor instead.
 func (*SetStaticServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetStaticServiceRequest) GetService() string {
@@ -4704,7 +4802,7 @@ type SetStaticServiceResponse struct {
 
 func (x *SetStaticServiceResponse) Reset() {
 	*x = SetStaticServiceResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4716,7 +4814,7 @@ func (x *SetStaticServiceResponse) String() string {
 func (*SetStaticServiceResponse) ProtoMessage() {}
 
 func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4729,7 +4827,7 @@ func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetStaticServiceResponse.ProtoReflect.Descriptor instead.
 func (*SetStaticServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetStaticServiceResponse) GetService() *StaticService {
@@ -4747,7 +4845,7 @@ type ListStaticServicesRequest struct {
 
 func (x *ListStaticServicesRequest) Reset() {
 	*x = ListStaticServicesRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4759,7 +4857,7 @@ func (x *ListStaticServicesRequest) String() string {
 func (*ListStaticServicesRequest) ProtoMessage() {}
 
 func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4772,7 +4870,7 @@ func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStaticServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListStaticServicesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
 type ListStaticServicesResponse struct {
@@ -4784,7 +4882,7 @@ type ListStaticServicesResponse struct {
 
 func (x *ListStaticServicesResponse) Reset() {
 	*x = ListStaticServicesResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4796,7 +4894,7 @@ func (x *ListStaticServicesResponse) String() string {
 func (*ListStaticServicesResponse) ProtoMessage() {}
 
 func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4809,7 +4907,7 @@ func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStaticServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListStaticServicesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListStaticServicesResponse) GetServices() []*StaticService {
@@ -4831,7 +4929,7 @@ type StaticService struct {
 
 func (x *StaticService) Reset() {
 	*x = StaticService{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4843,7 +4941,7 @@ func (x *StaticService) String() string {
 func (*StaticService) ProtoMessage() {}
 
 func (x *StaticService) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4856,7 +4954,7 @@ func (x *StaticService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticService.ProtoReflect.Descriptor instead.
 func (*StaticService) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StaticService) GetService() string {
@@ -4886,7 +4984,7 @@ type StaticEndpoint struct {
 
 func (x *StaticEndpoint) Reset() {
 	*x = StaticEndpoint{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +4996,7 @@ func (x *StaticEndpoint) String() string {
 func (*StaticEndpoint) ProtoMessage() {}
 
 func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5009,7 @@ func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticEndpoint.ProtoReflect.Descriptor instead.
 func (*StaticEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StaticEndpoint) GetAddress() string {
@@ -4944,7 +5042,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5054,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[63]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5067,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetPolicyRequest) GetService() string {
@@ -4991,7 +5089,7 @@ type GetPolicyResponse struct {
 
 func (x *GetPolicyResponse) Reset() {
 	*x = GetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5003,7 +5101,7 @@ func (x *GetPolicyResponse) String() string {
 func (*GetPolicyResponse) ProtoMessage() {}
 
 func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[64]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5016,7 +5114,7 @@ func (x *GetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*GetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetPolicyResponse) GetService() string {
@@ -5052,7 +5150,7 @@ type SetPolicyRequest struct {
 
 func (x *SetPolicyRequest) Reset() {
 	*x = SetPolicyRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5162,7 @@ func (x *SetPolicyRequest) String() string {
 func (*SetPolicyRequest) ProtoMessage() {}
 
 func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[65]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5175,7 @@ func (x *SetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetPolicyRequest) GetService() string {
@@ -5110,7 +5208,7 @@ type SetPolicyResponse struct {
 
 func (x *SetPolicyResponse) Reset() {
 	*x = SetPolicyResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5220,7 @@ func (x *SetPolicyResponse) String() string {
 func (*SetPolicyResponse) ProtoMessage() {}
 
 func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[66]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5233,7 @@ func (x *SetPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicyResponse.ProtoReflect.Descriptor instead.
 func (*SetPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
@@ -5167,7 +5265,7 @@ type ServicePolicy struct {
 
 func (x *ServicePolicy) Reset() {
 	*x = ServicePolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5179,7 +5277,7 @@ func (x *ServicePolicy) String() string {
 func (*ServicePolicy) ProtoMessage() {}
 
 func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[67]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5192,7 +5290,7 @@ func (x *ServicePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePolicy.ProtoReflect.Descriptor instead.
 func (*ServicePolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ServicePolicy) GetOwner() string {
@@ -5258,7 +5356,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5368,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[68]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5381,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5312,7 +5410,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5324,7 +5422,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5337,7 +5435,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5369,7 +5467,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5479,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5492,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5434,7 +5532,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5446,7 +5544,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5459,7 +5557,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -5482,7 +5580,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5592,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5605,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *FieldChange) GetField() string {
@@ -5551,7 +5649,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5563,7 +5661,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5576,7 +5674,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -5655,13 +5753,21 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
 	"\x14ListInstancesRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xf8\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xb0\x02\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
 	"\tobserving\x18\x03 \x01(\bR\tobserving\x128\n" +
 	"\x06guards\x18\x04 \x03(\v2 .fairlead.v1.FractionGuardStatusR\x06guards\x122\n" +
-	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\x93\x02\n" +
+	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x126\n" +
+	"\atraffic\x18\x06 \x03(\v2\x1c.fairlead.v1.RevisionTrafficR\atraffic\"\xb4\x02\n" +
+	"\x0fRevisionTraffic\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12.\n" +
+	"\x13requests_per_second\x18\x02 \x01(\x01R\x11requestsPerSecond\x12*\n" +
+	"\x11errors_per_second\x18\x03 \x01(\x01R\x0ferrorsPerSecond\x12\x1b\n" +
+	"\tin_flight\x18\x04 \x01(\x01R\binFlight\x12G\n" +
+	" unattributed_requests_per_second\x18\x05 \x01(\x01R\x1dunattributedRequestsPerSecond\x12C\n" +
+	"\x1eunattributed_errors_per_second\x18\x06 \x01(\x01R\x1bunattributedErrorsPerSecond\"\x93\x02\n" +
 	"\x13FractionGuardStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
@@ -6178,241 +6284,243 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                     // 0: fairlead.v1.SyncState
 	(*ListInstancesRequest)(nil),       // 1: fairlead.v1.ListInstancesRequest
 	(*ListInstancesResponse)(nil),      // 2: fairlead.v1.ListInstancesResponse
-	(*FractionGuardStatus)(nil),        // 3: fairlead.v1.FractionGuardStatus
-	(*InstanceHealth)(nil),             // 4: fairlead.v1.InstanceHealth
-	(*Confidence)(nil),                 // 5: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),     // 6: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil),    // 7: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),               // 8: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),     // 9: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),    // 10: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),               // 11: fairlead.v1.PolicyChange
-	(*Transition)(nil),                 // 12: fairlead.v1.Transition
-	(*GetContractRequest)(nil),         // 13: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),        // 14: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),         // 15: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),        // 16: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),             // 17: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),                // 18: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),              // 19: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),           // 20: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),         // 21: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),        // 22: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),               // 23: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),        // 24: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),       // 25: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),          // 26: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),         // 27: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),            // 28: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),           // 29: fairlead.v1.GetDrillResponse
-	(*StopDrillRequest)(nil),           // 30: fairlead.v1.StopDrillRequest
-	(*StopDrillResponse)(nil),          // 31: fairlead.v1.StopDrillResponse
-	(*Drill)(nil),                      // 32: fairlead.v1.Drill
-	(*DrillRouter)(nil),                // 33: fairlead.v1.DrillRouter
-	(*DrillParticipant)(nil),           // 34: fairlead.v1.DrillParticipant
-	(*DrillVerdict)(nil),               // 35: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),     // 36: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil),    // 37: fairlead.v1.ListSubscribersResponse
-	(*AcknowledgedVersion)(nil),        // 38: fairlead.v1.AcknowledgedVersion
-	(*SubscriberStatus)(nil),           // 39: fairlead.v1.SubscriberStatus
-	(*ListRoutersRequest)(nil),         // 40: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),        // 41: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                     // 42: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),      // 43: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),     // 44: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),         // 45: fairlead.v1.PropagationLatency
-	(*PropagationObjective)(nil),       // 46: fairlead.v1.PropagationObjective
-	(*ListFlapsRequest)(nil),           // 47: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),          // 48: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),                 // 49: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),         // 50: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),        // 51: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),              // 52: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),          // 53: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),        // 54: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),       // 55: fairlead.v1.TestContractResponse
-	(*ReplayedEjection)(nil),           // 56: fairlead.v1.ReplayedEjection
-	(*GuardActivation)(nil),            // 57: fairlead.v1.GuardActivation
-	(*SetStaticServiceRequest)(nil),    // 58: fairlead.v1.SetStaticServiceRequest
-	(*SetStaticServiceResponse)(nil),   // 59: fairlead.v1.SetStaticServiceResponse
-	(*ListStaticServicesRequest)(nil),  // 60: fairlead.v1.ListStaticServicesRequest
-	(*ListStaticServicesResponse)(nil), // 61: fairlead.v1.ListStaticServicesResponse
-	(*StaticService)(nil),              // 62: fairlead.v1.StaticService
-	(*StaticEndpoint)(nil),             // 63: fairlead.v1.StaticEndpoint
-	(*GetPolicyRequest)(nil),           // 64: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),          // 65: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),           // 66: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),          // 67: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),              // 68: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),                // 69: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                 // 70: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),         // 71: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),        // 72: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                // 73: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),            // 74: fairlead.v1.EvidenceSummary
-	nil,                                // 75: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),              // 76: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),      // 77: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 78: google.protobuf.Duration
-	(*ViewSubscriber)(nil),             // 79: fairlead.v1.ViewSubscriber
-	(*Condition)(nil),                  // 80: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 81: fairlead.v1.PendingStop
+	(*RevisionTraffic)(nil),            // 3: fairlead.v1.RevisionTraffic
+	(*FractionGuardStatus)(nil),        // 4: fairlead.v1.FractionGuardStatus
+	(*InstanceHealth)(nil),             // 5: fairlead.v1.InstanceHealth
+	(*Confidence)(nil),                 // 6: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),     // 7: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil),    // 8: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),               // 9: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),     // 10: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),    // 11: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),               // 12: fairlead.v1.PolicyChange
+	(*Transition)(nil),                 // 13: fairlead.v1.Transition
+	(*GetContractRequest)(nil),         // 14: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),        // 15: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),         // 16: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),        // 17: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),             // 18: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),                // 19: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),              // 20: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),           // 21: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),         // 22: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),        // 23: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),               // 24: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),        // 25: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),       // 26: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),          // 27: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),         // 28: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),            // 29: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),           // 30: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),           // 31: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),          // 32: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                      // 33: fairlead.v1.Drill
+	(*DrillRouter)(nil),                // 34: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),           // 35: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),               // 36: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),     // 37: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),    // 38: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),        // 39: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),           // 40: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),         // 41: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),        // 42: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                     // 43: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),      // 44: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),     // 45: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),         // 46: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),       // 47: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),           // 48: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),          // 49: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                 // 50: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),         // 51: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),        // 52: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),              // 53: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),          // 54: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),        // 55: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),       // 56: fairlead.v1.TestContractResponse
+	(*ReplayedEjection)(nil),           // 57: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),            // 58: fairlead.v1.GuardActivation
+	(*SetStaticServiceRequest)(nil),    // 59: fairlead.v1.SetStaticServiceRequest
+	(*SetStaticServiceResponse)(nil),   // 60: fairlead.v1.SetStaticServiceResponse
+	(*ListStaticServicesRequest)(nil),  // 61: fairlead.v1.ListStaticServicesRequest
+	(*ListStaticServicesResponse)(nil), // 62: fairlead.v1.ListStaticServicesResponse
+	(*StaticService)(nil),              // 63: fairlead.v1.StaticService
+	(*StaticEndpoint)(nil),             // 64: fairlead.v1.StaticEndpoint
+	(*GetPolicyRequest)(nil),           // 65: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),          // 66: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),           // 67: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),          // 68: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),              // 69: fairlead.v1.ServicePolicy
+	(*GuardPolicy)(nil),                // 70: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                 // 71: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),         // 72: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),        // 73: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                // 74: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),            // 75: fairlead.v1.EvidenceSummary
+	nil,                                // 76: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),              // 77: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),      // 78: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 79: google.protobuf.Duration
+	(*ViewSubscriber)(nil),             // 80: fairlead.v1.ViewSubscriber
+	(*Condition)(nil),                  // 81: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 82: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	4,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
-	3,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	76,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
-	77,  // 3: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	77,  // 4: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
-	5,   // 5: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	78,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	4,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	79,  // 8: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	3,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	8,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	74,  // 11: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	78,  // 12: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	78,  // 13: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	78,  // 14: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	12,  // 15: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	11,  // 16: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	77,  // 17: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	73,  // 18: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	77,  // 19: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	17,  // 20: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	17,  // 21: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	17,  // 22: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
-	19,  // 23: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	20,  // 24: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	18,  // 25: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	23,  // 26: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	78,  // 27: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	78,  // 28: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	77,  // 29: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	78,  // 30: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	78,  // 31: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	80,  // 32: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	78,  // 33: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	32,  // 34: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	32,  // 35: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	77,  // 36: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	78,  // 37: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	78,  // 38: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	34,  // 39: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	35,  // 40: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	80,  // 41: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	33,  // 42: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	78,  // 43: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	80,  // 44: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	78,  // 45: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	78,  // 46: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	80,  // 47: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	80,  // 48: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	78,  // 49: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	78,  // 50: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	78,  // 51: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	38,  // 52: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	39,  // 53: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	78,  // 54: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	78,  // 55: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	78,  // 56: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	78,  // 57: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 58: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	42,  // 59: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	81,  // 60: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	78,  // 61: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 62: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	45,  // 63: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	46,  // 64: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	39,  // 65: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	78,  // 66: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	78,  // 67: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	78,  // 68: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	78,  // 69: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	78,  // 70: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	78,  // 71: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	49,  // 72: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	77,  // 73: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	78,  // 74: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	12,  // 75: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	52,  // 76: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	53,  // 77: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	78,  // 78: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	17,  // 79: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	78,  // 80: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	77,  // 81: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	77,  // 82: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	56,  // 84: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	77,  // 86: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	77,  // 87: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	63,  // 88: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	62,  // 89: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
-	62,  // 90: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
-	63,  // 91: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	68,  // 92: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	68,  // 93: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
-	68,  // 94: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	69,  // 95: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	70,  // 96: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	75,  // 97: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	3,   // 98: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	78,  // 99: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	78,  // 100: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	78,  // 101: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	1,   // 102: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	6,   // 103: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	9,   // 104: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	13,  // 105: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	15,  // 106: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	21,  // 107: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	47,  // 108: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	50,  // 109: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	54,  // 110: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	58,  // 111: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	60,  // 112: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	64,  // 113: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	66,  // 114: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	71,  // 115: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	36,  // 116: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	40,  // 117: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	43,  // 118: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	24,  // 119: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	26,  // 120: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	28,  // 121: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	30,  // 122: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	2,   // 123: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	7,   // 124: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	10,  // 125: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	14,  // 126: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	16,  // 127: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	22,  // 128: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	48,  // 129: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	51,  // 130: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	55,  // 131: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	59,  // 132: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	61,  // 133: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	65,  // 134: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	67,  // 135: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	72,  // 136: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	37,  // 137: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	41,  // 138: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	44,  // 139: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	25,  // 140: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	27,  // 141: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	29,  // 142: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	31,  // 143: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	123, // [123:144] is the sub-list for method output_type
-	102, // [102:123] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	5,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
+	4,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	77,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	3,   // 3: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
+	78,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	78,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	6,   // 6: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
+	79,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	5,   // 8: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	80,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	4,   // 10: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	9,   // 11: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	75,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	79,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	79,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	79,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	13,  // 16: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	12,  // 17: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	78,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	74,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	78,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	18,  // 21: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	18,  // 22: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	18,  // 23: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
+	20,  // 24: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	21,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	19,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	24,  // 27: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	79,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	79,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	78,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	79,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	79,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	81,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	79,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	33,  // 35: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	33,  // 36: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	78,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	79,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	79,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	35,  // 40: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	36,  // 41: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	81,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	34,  // 43: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	79,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	81,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	79,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	79,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	81,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	81,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	79,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	79,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	79,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	39,  // 53: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	40,  // 54: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	79,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	79,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	79,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	79,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 59: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	43,  // 60: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	82,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	79,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 63: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	46,  // 64: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	47,  // 65: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	40,  // 66: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	79,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	79,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	79,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	79,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	79,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	79,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	50,  // 73: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	78,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	79,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	13,  // 76: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	53,  // 77: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	54,  // 78: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	79,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	18,  // 80: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	79,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	78,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	78,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	57,  // 84: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	57,  // 85: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	58,  // 86: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	78,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	78,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	64,  // 89: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	63,  // 90: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
+	63,  // 91: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
+	64,  // 92: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	69,  // 93: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	69,  // 94: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
+	69,  // 95: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
+	70,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	71,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	76,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	4,   // 99: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	79,  // 100: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	79,  // 101: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	79,  // 102: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	1,   // 103: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	7,   // 104: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	10,  // 105: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	14,  // 106: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	16,  // 107: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	22,  // 108: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	48,  // 109: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	51,  // 110: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	55,  // 111: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	59,  // 112: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	61,  // 113: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
+	65,  // 114: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	67,  // 115: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	72,  // 116: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	37,  // 117: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	41,  // 118: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	44,  // 119: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	25,  // 120: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	27,  // 121: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	29,  // 122: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	31,  // 123: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	2,   // 124: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	8,   // 125: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	11,  // 126: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	15,  // 127: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	17,  // 128: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	23,  // 129: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	49,  // 130: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	52,  // 131: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	56,  // 132: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	60,  // 133: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	62,  // 134: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
+	66,  // 135: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	68,  // 136: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	73,  // 137: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	38,  // 138: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	42,  // 139: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	45,  // 140: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	26,  // 141: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	28,  // 142: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	30,  // 143: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	32,  // 144: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	124, // [124:145] is the sub-list for method output_type
+	103, // [103:124] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6421,16 +6529,16 @@ func file_fairlead_v1_discovery_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
-	file_fairlead_v1_discovery_proto_msgTypes[16].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[19].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[68].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[17].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[69].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

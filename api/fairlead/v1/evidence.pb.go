@@ -404,8 +404,10 @@ type ReportMergedRequest struct {
 	// The request and response bytes of all rows.
 	TrafficBytes uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
 	// The zone and revision names that Subtotal.caller and ServiceSubtotal.caller index.
-	Callers       []string           `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
-	Groups        []*ServiceSubtotal `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
+	Callers []string           `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
+	Groups  []*ServiceSubtotal `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The sum of the reporters' loads for each revision. A batch may have loads and no rows.
+	Loads         []*RevisionLoad `protobuf:"bytes,8,rep,name=loads,proto3" json:"loads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +487,13 @@ func (x *ReportMergedRequest) GetCallers() []string {
 func (x *ReportMergedRequest) GetGroups() []*ServiceSubtotal {
 	if x != nil {
 		return x.Groups
+	}
+	return nil
+}
+
+func (x *ReportMergedRequest) GetLoads() []*RevisionLoad {
+	if x != nil {
+		return x.Loads
 	}
 	return nil
 }
@@ -1686,7 +1695,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vbusy_micros\x18\a \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
 	"\alatency\x18\b \x03(\x04R\alatency\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\x8b\x02\n" +
+	"\x16ReportOutcomesResponse\"\xbc\x02\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
@@ -1694,7 +1703,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12#\n" +
 	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x12\x18\n" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x124\n" +
-	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\"\xea\x02\n" +
+	"\x06groups\x18\a \x03(\v2\x1c.fairlead.v1.ServiceSubtotalR\x06groups\x12/\n" +
+	"\x05loads\x18\b \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xea\x02\n" +
 	"\x0eMergedOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12+\n" +
 	"\x05total\x18\x02 \x01(\v2\x15.fairlead.v1.SubtotalR\x05total\x12+\n" +
@@ -1844,36 +1854,37 @@ var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	2,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
 	6,  // 2: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
 	9,  // 3: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.ServiceSubtotal
-	8,  // 4: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
-	8,  // 5: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
-	8,  // 6: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
-	8,  // 7: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
-	7,  // 8: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
-	12, // 9: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	13, // 10: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	15, // 11: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 12: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	14, // 13: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 14: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	17, // 15: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	20, // 16: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	15, // 17: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 18: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	18, // 19: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	19, // 20: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	22, // 21: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	23, // 22: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 23: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	5,  // 24: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	11, // 25: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	4,  // 26: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	10, // 27: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	16, // 28: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	26, // [26:29] is the sub-list for method output_type
-	23, // [23:26] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	2,  // 4: fairlead.v1.ReportMergedRequest.loads:type_name -> fairlead.v1.RevisionLoad
+	8,  // 5: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.Subtotal
+	8,  // 6: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.Subtotal
+	8,  // 7: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.Subtotal
+	8,  // 8: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.Subtotal
+	7,  // 9: fairlead.v1.Subtotal.sources:type_name -> fairlead.v1.ClientFailures
+	12, // 10: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	13, // 11: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	15, // 12: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 13: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	14, // 14: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 15: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	17, // 16: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	20, // 17: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	15, // 18: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 19: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	18, // 20: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	19, // 21: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	22, // 22: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	23, // 23: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 24: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	5,  // 25: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	11, // 26: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	4,  // 27: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	10, // 28: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	16, // 29: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	27, // [27:30] is the sub-list for method output_type
+	24, // [24:27] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }

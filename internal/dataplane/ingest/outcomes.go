@@ -14,7 +14,7 @@ type Sink interface {
 	// SetCaller sets the client zone and revision to which later batches are attributed.
 	SetCaller(outcome.Caller)
 	// Submit processes a batch. It returns false if this server is not accepting reports.
-	Submit(sequence uint64, rows []outcome.Observation) bool
+	Submit(sequence uint64, rows []outcome.Observation, loads ...outcome.Load) bool
 }
 
 // A MergedSink receives the request outcomes that one relay has merged from its clients.
@@ -34,7 +34,7 @@ func ClientHandler(s Sink) func(*pb.ReportOutcomesRequest) bool {
 		rows, calls := DecodeOutcomes(m.GetRows())
 		s.AddWireBytes(uint64(proto.Size(m)), calls)
 		s.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		return s.Submit(m.GetSequence(), rows)
+		return s.Submit(m.GetSequence(), rows, DecodeLoads(m.GetLoads())...)
 	}
 }
 
@@ -62,10 +62,22 @@ func DecodeOutcomes(messages []*pb.InstanceOutcomes) (out []outcome.Observation,
 	return out, trafficBytes
 }
 
+// DecodeLoads decodes per-revision request counts.
+func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
+	return convertAll(messages, func(m *pb.RevisionLoad) outcome.Load {
+		return outcome.Load{Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(), InFlight: m.GetInFlight()}
+	})
+}
+
+func loadToProto(l outcome.Load) *pb.RevisionLoad {
+	return &pb.RevisionLoad{Service: l.Service, Revision: l.Revision, Ok: l.OK, Failed: l.Failed, InFlight: l.InFlight}
+}
+
 // EncodeRelayBatch converts the request outcomes that a relay merged from its clients to protobuf.
 func EncodeRelayBatch(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
 		Sequence: s.Sequence, Reporters: uint32(s.Reports), Callers: s.Labels, Groups: convertAll(s.ServiceSubtotals, serviceSubtotalToProto),
+		Loads: convertAll(s.Loads, loadToProto),
 	}
 	for _, x := range s.Instances {
 		row := &pb.MergedOutcomes{
@@ -95,6 +107,7 @@ func decodeRelayBatch(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	return outcome.MergedBatch{
 		Sequence: m.GetSequence(), Reports: int(m.GetReporters()), Labels: m.GetCallers(),
 		ServiceSubtotals: convertAll(m.GetGroups(), serviceSubtotalFromProto), Instances: rows,
+		Loads: DecodeLoads(m.GetLoads()),
 	}
 }
 

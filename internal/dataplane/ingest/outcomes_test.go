@@ -23,6 +23,7 @@ func TestMergedBatch_RoundTrips(t *testing.T) {
 		sent := outcome.MergedBatch{
 			Sequence: 4, Reports: 2, Labels: []string{"a"}, ServiceSubtotals: groups,
 			Instances: []outcome.MergedOutcomes{{Instance: "i", Outcomes: some, Partition: partition, Stats: stats}},
+			Loads:     []outcome.Load{{Service: "s", Revision: "r", OK: 1, Failed: 2, InFlight: 3}},
 		}
 		m := EncodeRelayBatch(sent)
 		if row := m.GetRows()[0]; name == "no partition" && row.GetHealthyCallers() != nil {

@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -26,15 +29,22 @@ type aggregator struct {
 	mu                sync.Mutex
 	merger            *outcome.Merger
 	serviceByInstance map[string]string
-	views             map[string]*view.Service // keyed by service
-	reportBytes       uint64                   // size of the reports since the last flush
-	trafficBytes      uint64                   // bytes of traffic that those reports cover
-	dropped           uint64                   // outcome summaries that failed to send or did not fit a batch
-	forbidden         uint64                   // outcome summaries from clients not allowed to call the service
+	views             map[string]*view.Service         // keyed by service
+	revisions         map[serviceRevision]bool         // those of the endpoints in views
+	loads             map[serviceRevision]outcome.Load // sums since the last flush
+	reportBytes       uint64                           // size of the reports since the last flush
+	trafficBytes      uint64                           // bytes of traffic that those reports cover
+	dropped           uint64                           // outcome summaries that were unusable, failed to send or did not fit a batch
+	forbidden         uint64                           // outcome summaries from clients not allowed to call the service
 }
 
+type serviceRevision struct{ service, revision string }
+
 func newAggregator(log *slog.Logger) *aggregator {
-	f := &aggregator{log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{}}
+	f := &aggregator{
+		log: log, serviceByInstance: map[string]string{}, views: map[string]*view.Service{},
+		revisions: map[serviceRevision]bool{}, loads: map[serviceRevision]outcome.Load{},
+	}
 	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
 		s, ok := f.serviceByInstance[instance]
 		return s, ok
@@ -42,12 +52,20 @@ func newAggregator(log *slog.Logger) *aggregator {
 	return f
 }
 
-// indexView updates the mapping from instances to services.
+// indexView updates the mapping from instances to services, and the set of known revisions.
 func (a *aggregator) indexView(v *view.Service) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	old := a.views[v.Name]
 	a.views[v.Name] = v
+	if old != nil {
+		for revision := range revisionsOf(old) {
+			delete(a.revisions, revision)
+		}
+	}
+	for revision := range revisionsOf(v) {
+		a.revisions[revision] = true
+	}
 	for _, e := range v.Endpoints {
 		a.serviceByInstance[e.ID] = v.Name
 	}
@@ -61,12 +79,25 @@ func (a *aggregator) indexView(v *view.Service) {
 	}
 }
 
+// revisionsOf iterates over the revisions of v's endpoints. It may repeat a revision.
+func revisionsOf(v *view.Service) iter.Seq[serviceRevision] {
+	return func(yield func(serviceRevision) bool) {
+		for i := range v.Endpoints {
+			revision := v.Endpoints[i].Revision
+			if (i == 0 || revision != v.Endpoints[i-1].Revision) && !yield(serviceRevision{v.Name, revision}) {
+				return
+			}
+		}
+	}
+}
+
 func (a *aggregator) forgetService(service string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if v := a.views[service]; v != nil {
 		for _, e := range v.Endpoints {
 			delete(a.serviceByInstance, e.ID)
+			delete(a.revisions, serviceRevision{service, e.Revision})
 		}
 		delete(a.views, service)
 	}
@@ -100,8 +131,31 @@ func (a *aggregator) newReportHandler(reporterID string, caller authz.Caller) fu
 		a.reportBytes += uint64(proto.Size(m))
 		a.trafficBytes += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		a.merger.Add(t, m.GetSequence(), seen)
+		if a.merger.Add(t, m.GetSequence(), seen) {
+			a.addLoads(caller, ingest.DecodeLoads(m.GetLoads()))
+		}
 		return true
+	}
+}
+
+// addLoads sums a client's per-revision counts. The caller must hold a.mu.
+func (a *aggregator) addLoads(caller authz.Caller, loads []outcome.Load) {
+	if len(loads) > outcome.MaxBatchInstances {
+		a.dropped += uint64(len(loads))
+		return
+	}
+	for _, l := range loads {
+		key := serviceRevision{l.Service, l.Revision}
+		sum, found := a.loads[key]
+		switch {
+		case !a.revisions[key] || !l.Valid() || !found && len(a.loads) == outcome.MaxRelayBatchInstances:
+			a.dropped++
+		case authz.Check(caller, l.Service, a.views[l.Service].Callers) != nil:
+			a.forbidden++
+		default:
+			l.Add(sum)
+			a.loads[key] = l
+		}
 	}
 }
 
@@ -114,10 +168,12 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 		a.dropped += uint64(excess)
 		batch.Instances = batch.Instances[:outcome.MaxRelayBatchInstances]
 	}
+	batch.Loads = slices.Collect(maps.Values(a.loads))
+	clear(a.loads)
 	m := ingest.EncodeRelayBatch(batch)
 	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
 	a.reportBytes, a.trafficBytes = 0, 0
-	if len(m.Rows) == 0 {
+	if len(m.Rows)+len(m.Loads) == 0 {
 		return nil
 	}
 	return m
@@ -162,7 +218,7 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 		if err != nil {
 			closeStream()
 			stream = nil
-			a.dropped += uint64(len(m.GetRows()))
+			a.dropped += uint64(len(m.GetRows()) + len(m.GetLoads()))
 			a.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", err)
 		}
 		a.mu.Unlock()

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
@@ -100,5 +101,39 @@ func TestAggregator_WorkloadsAreReporters(t *testing.T) {
 		if !slices.Equal(got, want) || row.GetRequests() != requests {
 			t.Errorf("%s: %d requests from %v, want %d from %v", role, row.GetRequests(), got, requests, want)
 		}
+	}
+}
+
+func TestAggregator_SumsLoads(t *testing.T) {
+	f := newAggregator(slog.New(slog.DiscardHandler))
+	for _, revision := range []string{"old", "new"} {
+		f.indexView(&view.Service{
+			Name: "s", Endpoints: []view.Endpoint{{ID: "i-" + revision, Revision: revision}},
+			Attributes: view.Attributes{Callers: []string{"caller/a", "caller/b"}},
+		})
+	}
+	report := func(name string) {
+		handle := f.newReportHandler("caller/"+name, authz.Caller{Role: "caller", Name: name})
+		for range 2 { // the second batch is a duplicate
+			handle(&pb.ReportOutcomesRequest{Sequence: 1, Loads: []*pb.RevisionLoad{
+				{Service: "s", Revision: "new", Ok: 5, Failed: 2, InFlight: 1},
+				{Service: "s", Revision: "new", Ok: outcome.MaxCount + 1},
+				{Service: "s", Revision: "old", Ok: 1},
+				{Service: "unknown", Revision: "new", Ok: 1},
+			}})
+		}
+	}
+	for _, name := range []string{"a", "b", "denied"} {
+		report(name)
+	}
+	m := f.flush()
+	want := []outcome.Load{{Service: "s", Revision: "new", OK: 10, Failed: 4, InFlight: 2}}
+	if got := ingest.DecodeLoads(m.GetLoads()); !slices.Equal(got, want) || len(m.GetRows()) > 0 || f.forbidden != 1 {
+		t.Errorf("loads = %v, rows = %v, %d forbidden; want %v, no rows, 1 forbidden", got, m.GetRows(), f.forbidden, want)
+	}
+	f.forgetService("s")
+	report("a")
+	if m := f.flush(); m != nil {
+		t.Errorf("batch after the service was forgotten = %v, want none", m)
 	}
 }

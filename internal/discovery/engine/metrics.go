@@ -42,9 +42,17 @@ func newCollector(e *Engine) prometheus.Collector {
 	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
 	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent endpoint update that is waiting to be published.")
 	lostDesc := c.Desc("lost_transitions_total", "Instance health changes dropped because the store was unavailable.")
+	requestsDesc := c.Desc("revision_requests_per_second", "Requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	errorsDesc := c.Desc("revision_errors_per_second", "Failed requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	inFlightDesc := c.Desc("revision_requests_in_flight", "Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		t.mu.Lock()
-		for name := range t.services {
+		for name, s := range t.services {
+			for _, r := range s.traffic.means(t.tickCount) {
+				out.Gauge(requestsDesc, r.Requests, name, r.Revision)
+				out.Gauge(errorsDesc, r.Errors, name, r.Revision)
+				out.Gauge(inFlightDesc, r.InFlight, name, r.Revision)
+			}
 			counts := t.eval.VerdictCounts(name)
 			for _, v := range []view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown} {
 				out.Gauge(instancesDesc, float64(counts[v]), name, string(v))

@@ -87,9 +87,9 @@ func (e *Engine) addWireBytes(reportBytes, requestBytes uint64) {
 	}
 }
 
-// Submit ingests one second of outcomes. Outcomes for services whose policy denies the caller are
-// discarded and counted. It returns false if this replica is not the leader.
-func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observation) bool {
+// Submit ingests one second of outcomes and loads. Those for services whose policy denies the caller
+// are discarded and counted. It returns false if this replica is not the leader.
+func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observation, loads ...outcome.Load) bool {
 	t := r.engine.currentLeaderState()
 	if t == nil {
 		return false
@@ -117,7 +117,9 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	}
 	t.mu.Unlock()
 	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
-	t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows})
+	if t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows}) {
+		t.addLoads(loads, outcome.MaxBatchInstances, r.checkLoad)
+	}
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
 	}
@@ -125,6 +127,17 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 		t.requestFlush()
 	}
 	return true
+}
+
+// checkLoad returns the reason to discard a load, or "". The caller must hold r.term.mu.
+func (r *ClientReceiver) checkLoad(l *outcome.Load) outcome.DiscardReason {
+	switch {
+	case !l.Valid():
+		return outcome.OutOfRange
+	case authz.Check(r.identity, l.Service, r.term.eval.AllowedCallers(l.Service)) != nil:
+		return outcome.NotAllowed
+	}
+	return ""
 }
 
 // RelayReceiver receives outcomes that a relay summed over its clients. Not safe for concurrent use.
@@ -158,7 +171,10 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		rows[i] = evidence.MergedOutcomes{Instance: numericID, Outcomes: o.Outcomes, Partition: o.Partition, Stats: o.Stats}
 	}
 	t.mu.Unlock()
-	t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows})
+	if t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}) {
+		// The relay has checked its clients' loads.
+		t.addLoads(m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
+	}
 	if slices.ContainsFunc(m.Instances, func(o outcome.MergedOutcomes) bool { return o.Refused != 0 }) {
 		t.requestFlush()
 	}

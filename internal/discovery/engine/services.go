@@ -15,6 +15,7 @@ type serviceState struct {
 	routePending bool     // the view does not reflect the latest route or planned stop yet
 	revisions    []string // revision labels of the instances; set only if Fairlead does not deploy them
 	errors       errorRate
+	traffic      serviceTraffic
 }
 
 type serviceMap map[string]*serviceState

@@ -27,6 +27,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	tick := ls.ingest.EndTick()
 	ls.checkAlerts()
 	ls.checkErrorRates(tick)
+	ls.recordTraffic(tick)
 	ls.tickCount++
 	ls.lastTickAt = ls.engine.cfg.Now()
 	full := ls.archiver.Evidence.Add(tick, ls.instanceByNumericID)

@@ -26,16 +26,17 @@ type MergedBatch struct {
 const maxMergedReports = 1 << 20
 
 // AddMerged records outcomes that a relay has summed over its clients, discarding invalid ones.
-func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
+// It returns false if it rejects the whole batch.
+func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) (admitted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
 	case len(b.Instances) > outcome.MaxRelayBatchInstances || len(b.Subtotals) > outcome.MaxRelayBatchInstances || len(b.Labels) > outcome.MaxBatchLabels:
 		c.discarded[outcome.TooLarge] += uint64(len(b.Instances))
-		return
+		return false
 	case b.Sequence <= r.lastSequence:
 		c.discarded[outcome.Repeated] += uint64(len(b.Instances))
-		return
+		return false
 	}
 	r.lastSequence, b.Reports = b.Sequence, min(b.Reports, maxMergedReports)
 	labels := c.parseLabels(b.Labels)
@@ -69,6 +70,7 @@ func (c *Collector) AddMerged(r *RelayDeduplicator, b MergedBatch) {
 			}
 		}
 	}
+	return true
 }
 
 // parseLabels parses client zone and revision names. Index 0 of the result is an extra, empty label.

@@ -25,12 +25,13 @@ func NewClientStream(identity string) *ClientStream {
 }
 
 // AddOutcomes records a client's batch of outcomes, skipping invalid entries and unknown instances.
-func (c *Collector) AddOutcomes(r *ClientStream, b Batch) {
+// It returns false if it rejects the whole batch.
+func (c *Collector) AddOutcomes(r *ClientStream, b Batch) (admitted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.SetCaller(b.Caller)
 	if !r.Admit(b.Sequence, len(b.Instances), c.tick, c.discarded) {
-		return
+		return false
 	}
 	shared := c.identities.RecordReport(&r.Stream, c.tick)
 	clear(r.batchTotals)
@@ -79,6 +80,7 @@ func (c *Collector) AddOutcomes(r *ClientStream, b Batch) {
 			c.addInstanceOutcomes(r, shared, x, total, &b.Instances[i])
 		}
 	}
+	return true
 }
 
 // cappedCounts pairs an instance's evidence buffer with the request counts that a client reported.

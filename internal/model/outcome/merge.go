@@ -50,6 +50,7 @@ type MergedBatch struct {
 	Instances        []MergedOutcomes  // totals per instance, in order of first report
 	ServiceSubtotals []ServiceSubtotal // one entry per service and caller zone or revision, sorted by service
 	Labels           []string          // zone and revision names, referred to by index
+	Loads            []Load            // one entry per revision; set by the sender
 	Reports          int               // number of client reports merged
 }
 
@@ -90,9 +91,10 @@ func NewMerger(service func(instance string) (string, bool)) *Merger {
 }
 
 // Add merges one client report. It skips observations that are invalid or name unknown instances.
-func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation) {
+// It returns false if it rejects the whole report; see [Stream.Admit].
+func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation) (admitted bool) {
 	if !stream.Admit(sequence, len(observations), m.tick, m.discarded) {
-		return
+		return false
 	}
 	m.reports++
 	shared := m.identities.RecordReport(stream, m.tick)
@@ -124,6 +126,7 @@ func (m *Merger) Add(stream *Stream, sequence uint64, observations []Observation
 			m.addCounts(stream, shared, observations[i].Instance, m.reportTotals[service], row)
 		}
 	}
+	return true
 }
 
 // parseObservation returns an observation's service and request counts. ok is false if the counts are

@@ -64,6 +64,7 @@ type DiscardReason string
 // Reasons for discarding a report. Each is a metric label.
 const (
 	UnknownInstance DiscardReason = "unknown-instance" // the instance is not registered
+	UnknownRevision DiscardReason = "unknown-revision" // a load names no routed revision of a known service
 	OutOfRange      DiscardReason = "out-of-range"     // an impossible count or value
 	Repeated        DiscardReason = "repeated"         // duplicate batch
 	TooLarge        DiscardReason = "too-large"        // the batch has too many rows

@@ -112,6 +112,8 @@ type Discovery interface {
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
 	// SignalMismatches compares the health signals that a service declares with those received.
 	SignalMismatches(service string) []engine.SignalMismatch
+	// Traffic returns the recent traffic of a service's revisions.
+	Traffic(service string) []engine.RevisionTraffic
 	// Probers returns all probers, and the number of instances that no prober checks. observing is
 	// false if the control plane has no health data yet.
 	Probers() (probers []scheduler.ProberState, unprobed int, observing bool)

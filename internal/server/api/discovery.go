@@ -58,7 +58,15 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 		out.Instances = append(out.Instances, instanceHealthProto(s, w))
 	}
 	out.Guards = convertAll(a.discovery.FractionGuards(name), fractionGuardProto)
+	out.Traffic = convertAll(a.discovery.Traffic(name), revisionTrafficProto)
 	return connect.NewResponse(out), nil
+}
+
+func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic {
+	return &fairleadv1.RevisionTraffic{
+		Revision: t.Revision, RequestsPerSecond: t.Requests, ErrorsPerSecond: t.Errors, InFlight: t.InFlight,
+		UnattributedRequestsPerSecond: t.UnattributedRequests, UnattributedErrorsPerSecond: t.UnattributedErrors,
+	}
 }
 
 func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {

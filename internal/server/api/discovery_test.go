@@ -38,6 +38,7 @@ type fakeDiscovery struct {
 	statuses    []engine.InstanceStatus
 	mismatches  []engine.SignalMismatch
 	guards      []engine.FractionGuardStatus
+	traffic     []engine.RevisionTraffic
 	probers     []scheduler.ProberState
 	sources     []inventory.ScopeStatus
 	differences []inventory.Difference
@@ -56,6 +57,7 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 }
 
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
+func (b *fakeDiscovery) Traffic(string) []engine.RevisionTraffic            { return b.traffic }
 func (b *fakeDiscovery) FractionGuards(string) []engine.FractionGuardStatus { return b.guards }
 func (b *fakeDiscovery) DecideEjections(_ context.Context, _ string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {
 	b.decided = d
@@ -158,6 +160,14 @@ func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
 			t.Errorf("ExplainInstance = %v, %v", r, err)
 		}
+	})
+}
+
+func TestExplain_ReportsUnattributedErrors(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		traffic := engine.RevisionTraffic{Revision: "hello-00001", Requests: 50, Errors: 11, InFlight: 3, UnattributedRequests: 40, UnattributedErrors: 10}
+		w.useDiscovery(&fakeDiscovery{observing: true, traffic: []engine.RevisionTraffic{traffic}})
+		w.wantExplanation("hello", "actions: UnattributedErrors")
 	})
 }
 

@@ -1,7 +1,9 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -73,11 +75,18 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	return out, nil
 }
 
-// healthFindings returns alerts for a service's failing instances, and for evidence that does not
-// match its health contract.
+// healthFindings returns alerts for a service's failing instances, for failures that identify no
+// instance, and for evidence that does not match its health contract.
 func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (lines alert.List) {
 	for _, m := range a.discovery.SignalMismatches(name) {
 		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Signal, m.Text)
+	}
+	for _, t := range a.discovery.Traffic(name) {
+		if t.HasUnattributedErrors() {
+			lines.Add("UnattributedErrors", "{percent}% of the requests to {revision} from clients such as proxyless gRPC are failing. "+
+				"Their reports do not identify instances, so no instance is ejected because of them. Run `fairlead instances {service}`.",
+				math.Round(100*t.UnattributedErrors/t.UnattributedRequests), cmp.Or(t.Revision, name), name)
+		}
 	}
 	return append(lines, a.outlierFindings(name, processes)...)
 }

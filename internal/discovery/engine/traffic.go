@@ -1,0 +1,165 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// trafficWindowTicks is the period over which traffic is averaged. The statistics of a healthy instance
+// arrive up to ten seconds at a time, so a much shorter window would fluctuate.
+const trafficWindowTicks = 30
+
+// Unattributed errors are reported once both thresholds are reached.
+const (
+	minUnattributedErrorFraction = 0.05
+	minUnattributedErrors        = 5 // within the window
+)
+
+// RevisionTraffic is the mean traffic that all clients reported for a revision in the last 30 seconds.
+// The figures are not capped per reporter, and verdicts do not use them.
+type RevisionTraffic struct {
+	Revision string // empty for a service without revisions
+	// Requests and Errors are per second.
+	Requests, Errors float64
+	// InFlight is the number of concurrent requests. Clients that identify instances contribute the
+	// duration of their requests, once those have ended.
+	InFlight float64
+	// UnattributedRequests and UnattributedErrors are the parts of Requests and Errors from clients that
+	// do not report which instances they called.
+	UnattributedRequests, UnattributedErrors float64
+}
+
+// HasUnattributedErrors reports whether clients that do not identify instances see a high error rate.
+func (t RevisionTraffic) HasUnattributedErrors() bool {
+	return t.UnattributedErrors >= max(minUnattributedErrorFraction*t.UnattributedRequests, float64(minUnattributedErrors)/trafficWindowTicks)
+}
+
+// Traffic returns the recent traffic of a service's revisions, sorted by revision. It omits idle
+// revisions, and returns nil if this replica is not the leader.
+func (e *Engine) Traffic(service string) []RevisionTraffic {
+	t := e.currentLeaderState()
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.services.get(service).traffic.means(t.tickCount)
+}
+
+// trafficCounts sums a revision's requests over one or more ticks.
+type trafficCounts struct{ requests, errors, busySeconds, unattributedRequests, unattributedErrors float64 }
+
+func (c *trafficCounts) add(o trafficCounts) {
+	c.requests += o.requests
+	c.errors += o.errors
+	c.busySeconds += o.busySeconds
+	c.unattributedRequests += o.unattributedRequests
+	c.unattributedErrors += o.unattributedErrors
+}
+
+// trafficWindow holds a revision's counts for the current tick and for those in the window.
+type trafficWindow struct {
+	current trafficCounts
+	ended   [trafficWindowTicks]trafficCounts // indexed by tick, modulo the length
+}
+
+// serviceTraffic holds the recent traffic of a service, by revision.
+type serviceTraffic map[string]*trafficWindow
+
+func (s *serviceTraffic) add(revision string, c trafficCounts) {
+	if *s == nil {
+		*s = serviceTraffic{}
+	}
+	w := (*s)[revision]
+	if w == nil {
+		w = &trafficWindow{}
+		(*s)[revision] = w
+	}
+	w.current.add(c)
+}
+
+// endTick moves the current counts into the window, and forgets idle revisions.
+func (s serviceTraffic) endTick(tick uint64) {
+	for revision, w := range s {
+		w.ended[tick%trafficWindowTicks], w.current = w.current, trafficCounts{}
+		if *w == (trafficWindow{}) {
+			delete(s, revision)
+		}
+	}
+}
+
+// means averages the window. A leader that has run for fewer ticks averages over those.
+func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
+	n := float64(min(ticks, trafficWindowTicks))
+	for _, revision := range slices.Sorted(maps.Keys(s)) {
+		var sum trafficCounts
+		for _, c := range &s[revision].ended {
+			sum.add(c)
+		}
+		if sum != (trafficCounts{}) {
+			out = append(out, RevisionTraffic{
+				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, InFlight: sum.busySeconds / n,
+				UnattributedRequests: sum.unattributedRequests / n, UnattributedErrors: sum.unattributedErrors / n,
+			})
+		}
+	}
+	return out
+}
+
+// recordTraffic adds the instances' request statistics to their revisions, and ends the tick.
+func (ls *leaderState) recordTraffic(tick evidence.Tick) {
+	for i := range tick.Instances {
+		row := &tick.Instances[i]
+		if row.Stats == nil {
+			continue
+		}
+		if x, known := ls.reg.ByNumericID(row.Instance); known {
+			ls.services.get(x.Service).traffic.add(x.Revision, trafficCounts{
+				requests: float64(row.Stats.Requests), errors: float64(row.Stats.Errors), busySeconds: float64(row.Stats.BusyMicros) / 1e6,
+			})
+		}
+	}
+	for _, s := range ls.services {
+		s.traffic.endTick(ls.tickCount)
+	}
+}
+
+// addLoads adds loads to their revisions' traffic, unless there are more than limit. check returns the
+// reason to discard a load, or "".
+func (ls *leaderState) addLoads(loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
+	if len(loads) == 0 {
+		return
+	}
+	if len(loads) > limit {
+		ls.ingest.CountDiscarded(outcome.TooLarge, len(loads))
+		return
+	}
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for i := range loads {
+		l := &loads[i]
+		s, reason := ls.services.get(l.Service), outcome.UnknownRevision
+		if s.hasRevision(l.Revision) {
+			reason = check(l)
+		}
+		if reason != "" {
+			ls.ingest.CountDiscarded(reason, 1)
+			continue
+		}
+		requests, errors := float64(l.OK)+float64(l.Failed), float64(l.Failed)
+		s.traffic.add(l.Revision, trafficCounts{
+			requests: requests, errors: errors, unattributedRequests: requests, unattributedErrors: errors,
+			busySeconds: float64(l.InFlight), // a client reports once per second
+		})
+	}
+}
+
+// hasRevision reports whether clients may send requests to the revision.
+func (s *serviceState) hasRevision(revision string) bool {
+	return slices.Contains(s.revisions, revision) || revision != routetable.AnyRevision &&
+		slices.ContainsFunc(s.route.Splits, func(x routetable.Split) bool { return slices.Contains(x.Allowed, revision) })
+}
