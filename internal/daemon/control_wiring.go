@@ -131,6 +131,7 @@ func (c *controlRole) wireComponents() {
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
+		IsControlPlaneHost: c.certificateCovers,
 	})
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
@@ -143,6 +144,12 @@ func (c *controlRole) wireComponents() {
 	if st, ok := c.store.(interface{ Health() error }); ok {
 		c.p.ops.AddCheck("store", st.Health)
 	}
+}
+
+// certificateCovers reports whether this replica's certificate is valid for a host name.
+func (c *controlRole) certificateCovers(host string) bool {
+	own, err := c.keys.Current()
+	return err == nil && own.Leaf.VerifyHostname(host) == nil
 }
 
 // newClientOutcomeHandler returns a handler that passes one client's outcome reports to discovery.

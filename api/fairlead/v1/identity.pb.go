@@ -145,8 +145,11 @@ func (x *JoinResponse) GetBundlePem() []byte {
 }
 
 type RenewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	CsrPem        []byte                 `protobuf:"bytes,1,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	CsrPem []byte                 `protobuf:"bytes,1,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
+	// A lower-case DNS name or an IP address to include in the certificate, for clients that verify
+	// host names. Only relays may set it.
+	HostName      string `protobuf:"bytes,2,opt,name=host_name,json=hostName,proto3" json:"host_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +189,13 @@ func (x *RenewRequest) GetCsrPem() []byte {
 		return x.CsrPem
 	}
 	return nil
+}
+
+func (x *RenewRequest) GetHostName() string {
+	if x != nil {
+		return x.HostName
+	}
+	return ""
 }
 
 type RenewResponse struct {
@@ -851,9 +861,10 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\fJoinResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
-	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"'\n" +
+	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"D\n" +
 	"\fRenewRequest\x12\x17\n" +
-	"\acsr_pem\x18\x01 \x01(\fR\x06csrPem\"W\n" +
+	"\acsr_pem\x18\x01 \x01(\fR\x06csrPem\x12\x1b\n" +
+	"\thost_name\x18\x02 \x01(\tR\bhostName\"W\n" +
 	"\rRenewResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +

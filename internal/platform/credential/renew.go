@@ -33,6 +33,11 @@ type SignFunc func(ctx context.Context, csrPEM []byte) (certPEM, bundlePEM []byt
 // RenewVia returns a SignFunc that tries IdentityService.Renew on each gRPC target in turn. The dial
 // options must present the credential that is being renewed.
 func RenewVia(targets []string, dial ...grpc.DialOption) SignFunc {
+	return RenewForHostVia("", targets, dial...)
+}
+
+// RenewForHostVia is like [RenewVia], but requests a certificate that is valid for a host name.
+func RenewForHostVia(host string, targets []string, dial ...grpc.DialOption) SignFunc {
 	return func(ctx context.Context, csr []byte) (_, _ []byte, err error) {
 		for _, target := range targets {
 			var conn *grpc.ClientConn
@@ -40,7 +45,7 @@ func RenewVia(targets []string, dial ...grpc.DialOption) SignFunc {
 				continue
 			}
 			var res *fairleadv1.RenewResponse
-			res, err = fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr})
+			res, err = fairleadv1.NewIdentityServiceClient(conn).Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr, HostName: host})
 			if err = errors.Join(err, conn.Close()); err == nil {
 				return res.GetCertificatePem(), res.GetBundlePem(), nil
 			}

@@ -27,8 +27,8 @@ func ForHost(host string) SignOption {
 }
 
 // WithAltNames adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
-// It is valid only for the control plane's certificate, which always includes localhost, 127.0.0.1
-// and ::1.
+// It is valid only for relays and the control plane. The control plane's certificate always includes
+// localhost, 127.0.0.1 and ::1.
 func WithAltNames(hosts ...string) SignOption {
 	return func(s *signOptions) { s.altNames = append(s.altNames, hosts...) }
 }
@@ -85,13 +85,12 @@ func (ca *CA) certificateTemplate(id ID, opts []SignOption) (*x509.Certificate, 
 }
 
 func addSubjectAltNames(t *x509.Certificate, role Role, hosts []string) error {
-	if role != Control {
-		if len(hosts) > 0 {
-			return fmt.Errorf("host names are allowed only in control-plane certificates, not for role %s", role)
-		}
-		return nil
+	if role == Control {
+		hosts = append([]string{"localhost", "127.0.0.1", "::1"}, hosts...)
+	} else if role != Relay && len(hosts) > 0 {
+		return fmt.Errorf("host names are allowed only in control-plane and relay certificates, not for role %s", role)
 	}
-	for _, h := range append([]string{"localhost", "127.0.0.1", "::1"}, hosts...) {
+	for _, h := range hosts {
 		ip := net.ParseIP(h)
 		switch {
 		case ip != nil && !slices.ContainsFunc(t.IPAddresses, ip.Equal):

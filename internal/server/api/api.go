@@ -90,6 +90,8 @@ type Config struct {
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
+	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
+	IsControlPlaneHost func(host string) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
 	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
@@ -190,7 +192,7 @@ func New(c Config) *API {
 	}
 	a.Enrollment = &enrollment.Service{
 		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: a.log,
-		CheckAssigned: reader.CheckAssigned,
+		CheckAssigned: reader.CheckAssigned, IsControlPlaneHost: c.IsControlPlaneHost,
 		Subscribed: func(role identity.Role, name string) bool {
 			_, ok := subscribersByName(c.Views, role)[name]
 			return ok

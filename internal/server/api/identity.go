@@ -32,7 +32,7 @@ func (a *identityAPI) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fai
 }
 
 func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
-	cert, err := a.enrollment.Renew(ctx, m.GetCsrPem())
+	cert, err := a.enrollment.Renew(ctx, m.GetCsrPem(), m.GetHostName())
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -126,6 +127,51 @@ func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, Host: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
 					t.Errorf("renewing %s on an unassigned host = %v, want Forbidden", c.service, err)
 				}
+			}
+		}
+	})
+}
+
+func TestRenew_HostName(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.configure(func(c *Config) {
+			c.IsControlPlaneHost = func(host string) bool { return host == "10.0.0.5" || host == "127.0.0.1" || host == "localhost" }
+		})
+		csr, err := w.keystore().NewCSR()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, c := range []struct {
+			role identity.Role
+			host string
+			want error
+		}{
+			{identity.Relay, "r1.example", nil},
+			{identity.Relay, "2001:db8::1", nil},
+			{identity.Relay, "127.0.0.1", nil},
+			{identity.Relay, "localhost", nil},
+			{identity.Relay, "10.0.0.5", errcode.Forbidden},
+			{identity.Relay, "::ffff:10.0.0.5", errcode.Invalid},
+			{identity.Relay, "*.example", errcode.Invalid},
+			{identity.Relay, "r1.example.", errcode.Invalid},
+			{identity.Relay, "0.0.0.0", errcode.Invalid},
+			{identity.Relay, strings.Repeat("a.", 150) + "a", errcode.Invalid},
+			{identity.Agent, "r1.example", errcode.Forbidden},
+		} {
+			ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: identity.ID{TrustDomain: "fairlead", Role: c.role, Name: "x"}})
+			m, err := w.api.identity.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr, HostName: c.host})
+			if !errors.Is(err, c.want) {
+				t.Errorf("%s requests %s: got %v, want %v", c.role, c.host, err, c.want)
+			}
+			if err != nil {
+				continue
+			}
+			certs, err := credential.ParseCerts(m.GetCertificatePem())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if leaf := certs[0]; leaf.VerifyHostname(c.host) != nil || len(leaf.DNSNames)+len(leaf.IPAddresses) != 1 {
+				t.Errorf("certificate for %s names %v and %v", c.host, leaf.DNSNames, leaf.IPAddresses)
 			}
 		}
 	})

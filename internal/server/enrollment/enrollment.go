@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
 // CA signs identity certificates.
@@ -37,8 +39,10 @@ type Service struct {
 	Subscribed func(role identity.Role, name string) bool
 	// CheckAssigned returns an error unless the host runs the service.
 	CheckAssigned func(ctx context.Context, host, service string) error
-	Now           func() time.Time
-	Log           *slog.Logger
+	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
+	IsControlPlaneHost func(host string) bool
+	Now                func() time.Time
+	Log                *slog.Logger
 
 	// peerRevocations has one entry per connected gateway or relay. The key (*[]string) points to the
 	// revocation list that it reported, and is unique per connection. The value is its identity.Peer.
@@ -49,7 +53,8 @@ func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx)
 
 // Renew issues a new certificate for the caller's identity, even if the current one has expired.
 // Renewing a service's certificate requires that the host named in it still runs the service.
-func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
+// A relay may request a hostName for its certificate.
+func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() || p.Local {
 		return nil, errcode.New(errcode.Unauthenticated, "join with a token", "cannot renew an identity without a client certificate")
@@ -62,7 +67,14 @@ func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	cert, err := s.CA.Sign(csr, p.ID, identity.ForHost(p.Host))
+	opts := []identity.SignOption{identity.ForHost(p.Host)}
+	if hostName != "" {
+		if err := s.checkHostName(p.ID.Role, hostName); err != nil {
+			return nil, err
+		}
+		opts = append(opts, identity.WithAltNames(hostName))
+	}
+	cert, err := s.CA.Sign(csr, p.ID, opts...)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -70,7 +82,27 @@ func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 	if err := s.checkNotRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
 		return nil, err
 	}
+	if hostName != "" {
+		s.Log.Info("certificate issued for a host name", "identity", p.ID.String(), "host", hostName)
+	}
 	return cert, nil
+}
+
+// checkHostName returns an error unless a certificate for the role may include host. Clients such as
+// curl check only the host name, so the control plane's names are refused. Loopback names are allowed,
+// because the roles on a single machine share them.
+func (s *Service) checkHostName(role identity.Role, host string) error {
+	if role != identity.Relay {
+		return errcode.New(errcode.Forbidden, "", "only relays can request a host name")
+	}
+	ip := net.ParseIP(host)
+	if validate.Address(net.JoinHostPort(host, "1")) != nil || ip.IsUnspecified() || ip.IsMulticast() {
+		return errcode.New(errcode.Invalid, "check the relay's --advertise", "%q is not the DNS name or IP address of a machine", host)
+	}
+	if host != "localhost" && !ip.IsLoopback() && s.IsControlPlaneHost != nil && s.IsControlPlaneHost(host) {
+		return errcode.New(errcode.Forbidden, "set the relay's --advertise to a DNS name of its own", "%s is a name of the control plane", host)
+	}
+	return nil
 }
 
 // IssueCaller issues a certificate for a client that does not run on a Fairlead host. If the name is

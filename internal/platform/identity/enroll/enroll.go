@@ -35,6 +35,9 @@ type Config struct {
 	Role    identity.Role
 	Name    string
 	Servers []string // control-plane addresses
+	// HostName, if set, is a DNS name or IP address that the certificate should include. Only relays
+	// may have one.
+	HostName string
 
 	// The join token comes from the first of these that is set.
 	CreateToken func(context.Context, identity.Role, string) (string, error)
@@ -169,7 +172,13 @@ func (e *Enroller) Run(ctx context.Context) error {
 	dial := grpc.WithTransportCredentials(identity.ClientCredentials(e.Keys, identity.Control))
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	renewing.Go(func() { renewer.RunWhenIssued(ctx, e.Keys, credential.RenewVia(e.cfg.Servers, dial)) })
+	sign := credential.RenewVia(e.cfg.Servers, dial)
+	if host := e.cfg.HostName; host != "" {
+		signForHost := credential.RenewForHostVia(host, e.cfg.Servers, dial)
+		renewing.Go(func() { ensureHostName(ctx, e.Keys, host, e.connected, signForHost, e.log) })
+		sign = withFallback(signForHost, sign) // a refused name must not let the certificate expire
+	}
+	renewing.Go(func() { renewer.RunWhenIssued(ctx, e.Keys, sign) })
 	for retry.Sleep(ctx, retryInterval) {
 		if !e.connected() {
 			mismatch := e.detectCAMismatch(ctx)
