@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -213,7 +214,7 @@ func degradedZones(v *view.Service) []string {
 	var out []string
 	for i := range v.Endpoints {
 		if z := v.Endpoints[i].Zone; !seen[z] {
-			if seen[z] = true; isDegradedZone(v, z) {
+			if seen[z] = true; balance.ZoneDegraded(v, z) {
 				out = append(out, z)
 			}
 		}

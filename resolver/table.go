@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -92,7 +93,7 @@ func weighZones(v *view.Service, endpoints []*lbEndpoint) *zoneWeights {
 		z.zones[at].weight += float64(m.effectiveWeight)
 	}
 	for i := range z.zones {
-		if z.zones[i].eligible = !isDegradedZone(v, z.zones[i].name); z.zones[i].eligible {
+		if z.zones[i].eligible = !balance.ZoneDegraded(v, z.zones[i].name); z.zones[i].eligible {
 			z.numEligible++
 		}
 	}
@@ -138,13 +139,6 @@ func (z *zone) surplus(meanWeight float64) float64 {
 		return 0
 	}
 	return (z.weight - meanWeight) / z.weight
-}
-
-// isDegradedZone reports whether the zone uses its unhealthy endpoints because too few are healthy.
-func isDegradedZone(v *view.Service, zone string) bool {
-	return v != nil && slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool {
-		return v.HealthIgnored(s.Group, zone)
-	})
 }
 
 // pick chooses an endpoint by zone, weight and load, or returns nil if none can receive traffic.

@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/fairlead-platform/fairlead/internal/model/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -68,6 +69,54 @@ func TestTable_ZoneSharesHoldForAnyWeights(t *testing.T) {
 		for _, e := range endpoints {
 			if want := float64(e.Weight) / total; math.Abs(got[e.ID]-want) > 1e-6 {
 				t.Fatalf("share of %s = %.4f, want %.4f", e.ID, got[e.ID], want)
+			}
+		}
+	})
+}
+
+// drawView returns a view with a random traffic split, zones, degraded zones and weights.
+func drawView(t *rapid.T) *view.Service {
+	zone, revision := rapid.SampledFrom([]string{"", "z1", "z2", "z3"}), rapid.SampledFrom([]string{"a", "b", "c"})
+	v := &view.Service{Attributes: view.Attributes{AnyZone: rapid.IntRange(0, 4).Draw(t, "any zone") == 4}}
+	for i := range rapid.IntRange(0, 12).Draw(t, "endpoints") {
+		// Lower weights would need a wider tolerance, because effective weights are integers.
+		weight := rapid.OneOf(rapid.Just(view.FullWeight), rapid.IntRange(50, view.FullWeight), rapid.Just(0)).Draw(t, "weight")
+		v.Endpoints = append(v.Endpoints, view.Endpoint{
+			ID: fmt.Sprintf("i%02d", i), Address: fmt.Sprintf("10.0.0.%d:80", i), Weight: weight,
+			Zone: zone.Draw(t, "zone"), Revision: revision.Draw(t, "revision"),
+		})
+	}
+	left := 100
+	for n := rapid.IntRange(0, 3).Draw(t, "shares"); n > 0; n-- {
+		share := view.Share{Percent: left, Revisions: rapid.SliceOfNDistinct(revision, 1, 2, rapid.ID).Draw(t, "revisions")}
+		if n > 1 {
+			share.Percent = rapid.IntRange(0, left).Draw(t, "percent")
+		}
+		v.Shares, left = append(v.Shares, share), left-share.Percent
+	}
+	for _, name := range rapid.SliceOfDistinct(zone, rapid.ID).Draw(t, "guarded zones") {
+		v.Zones = append(v.Zones, view.ZoneStatus{Group: "g", Zone: name, DegradedConfidence: rapid.Bool().Draw(t, "degraded")})
+	}
+	return v
+}
+
+// Clients that follow a list of weights spread their requests in the same way as the resolver.
+func TestTable_MatchesBalanceTargets(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		v := drawView(t)
+		endpoints := new(serviceBalancer).buildEndpointsLocked(v)
+		for _, zone := range []string{"", "z1", "z2", "z3", "elsewhere"} {
+			got, want := map[string]float64{}, map[string]float64{}
+			newPickTable(v, endpoints, zone).shares(got, 1)
+			for _, target := range balance.Targets(v, "", zone) {
+				if !target.Standby {
+					want[target.ID] = target.Share
+				}
+			}
+			for _, e := range v.Endpoints {
+				if !(math.Abs(got[e.ID]-want[e.ID]) < 1e-3) { // also fails for NaN
+					t.Fatalf("client in %q: the resolver picks %v, but the targets are %v", zone, got, want)
+				}
 			}
 		}
 	})

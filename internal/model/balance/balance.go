@@ -144,8 +144,9 @@ func usableZones(v *view.Service, weights []float64) (all []zone) {
 }
 
 // ZoneDegraded reports whether the fraction guard keeps unhealthy endpoints of the zone in rotation.
+// v may be nil.
 func ZoneDegraded(v *view.Service, zone string) bool {
-	return slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool { return v.HealthIgnored(s.Group, zone) })
+	return v != nil && slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool { return v.HealthIgnored(s.Group, zone) })
 }
 
 // mergeDuplicates leaves one target for each address. A restarted process has the address of its
