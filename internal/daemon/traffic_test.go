@@ -1,0 +1,42 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+)
+
+func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {
+	data := tempDataDir(t)
+	control, api := startControl(t, data, anyPort)
+	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
+		t.Fatal(errs)
+	}
+	dir, err := credential.Open(issueCaller(t, data, "client"))
+	noError(t, err)
+	conn, err := grpc.NewClient(api, grpc.WithTransportCredentials(credentials.NewTLS(dir.TLS("control"))))
+	noError(t, err)
+	waitForOutput(t, data, "127.0.0.1:9", "resolve", "pay")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	stream, err := pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx)
+	noError(t, err)
+	// An invalid workload name does not end the stream.
+	noError(t, stream.Send(&pb.ReportOutcomesRequest{Sequence: 1, Workload: "a\nb"}))
+	sequence := uint64(1)
+	noError(t, pollUntil(ctx, func() bool {
+		sequence++
+		noError(t, stream.Send(&pb.ReportOutcomesRequest{Sequence: sequence, Workload: "app", Loads: []*pb.RevisionLoad{{Service: "pay", Failed: 100}}}))
+		_, out, _ := fairlead(t, data, "explain", "pay", "-o", "json")
+		return strings.Contains(out, "UnattributedErrors")
+	}))
+	noError(t, errors.Join(conn.Close(), control.stop()))
+}
