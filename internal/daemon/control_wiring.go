@@ -34,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -130,6 +131,7 @@ func (c *controlRole) wireComponents() {
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
+		IsControlPlaneHost: c.certificateCovers,
 	})
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
@@ -144,14 +146,24 @@ func (c *controlRole) wireComponents() {
 	}
 }
 
+// certificateCovers reports whether this replica's certificate is valid for a host name.
+func (c *controlRole) certificateCovers(host string) bool {
+	own, err := c.keys.Current()
+	return err == nil && own.Leaf.VerifyHostname(host) == nil
+}
+
 // newClientOutcomeHandler returns a handler that passes one client's outcome reports to discovery.
 // The handler returns false to close the client's stream.
 func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	id, err := reporterID(ctx)
+	role, name, err := peerRole(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return ingest.ClientHandler(c.discovery.NewClientReceiver(id)), nil
+	newHandler := func(id string, _ authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+		return ingest.ClientHandler(c.discovery.NewClientReceiver(id))
+	}
+	peer := authz.Caller{Role: role, Name: name}
+	return ingest.SplitByWorkload(peer.String(), peer, newHandler, c.discovery.CountDiscarded), nil
 }
 
 // reporterID returns "ROLE/NAME" for the client that is reporting outcomes. All instances of a
