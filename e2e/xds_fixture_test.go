@@ -1,0 +1,127 @@
+//go:build integration || slow
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+)
+
+// xdsCluster is a single-process cluster that serves xDS.
+type xdsCluster struct {
+	*fixture
+	server *process
+	xds    string
+}
+
+func newXDSCluster(t *testing.T, flags ...string) *xdsCluster {
+	w, xds := newFixture(t), porttest.Free(t)
+	return &xdsCluster{w, w.up(append(flags, "--xds", xds, "--min-ready", "200ms")...), xds}
+}
+
+// query runs a command and returns its JSON output.
+func query[M any, P interface {
+	*M
+	proto.Message
+}](w *fixture, args ...string) P {
+	w.t.Helper()
+	m, out := P(new(M)), w.must(append(args, "-o", "json")...).stdout
+	if err := protojson.Unmarshal([]byte(out), m); err != nil {
+		w.t.Fatalf("cannot read the output of %v: %v\n%s", args, err, out)
+	}
+	return m
+}
+
+// xdsSubscribers returns a service's xDS clients that are in the given state.
+func (w *fixture) xdsSubscribers(service string, state pb.SyncState) []*pb.SubscriberStatus {
+	w.t.Helper()
+	return slices.DeleteFunc(query[pb.ListSubscribersResponse](w, "clients", "list", service).GetSubscribers(), func(s *pb.SubscriberStatus) bool {
+		return !strings.HasSuffix(s.GetLibrary(), "(xDS)") || s.GetState() != state
+	})
+}
+
+// waitCurrent waits until n xDS clients have acknowledged the published view, and returns them.
+func (w *fixture) waitCurrent(service string, n int) (current []*pb.SubscriberStatus) {
+	w.t.Helper()
+	eventually(w.t, fmt.Sprintf("%d xDS clients of %s are current", n, service), func() bool {
+		current = w.xdsSubscribers(service, pb.SyncState_SYNC_STATE_CURRENT)
+		return len(current) == n
+	})
+	return current
+}
+
+// route is a host name at the HTTP listener of an xDS client.
+type route struct{ address, host string }
+
+var routeClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}, Timeout: hangTimeout}
+
+// send returns the response to one request, or status 0 and the error.
+func (r route) send(method string) (code int, body string) {
+	req, err := http.NewRequest(method, "http://"+r.address+"/", nil)
+	if err != nil {
+		return 0, err.Error()
+	}
+	if req.Host = r.host; method == http.MethodPost {
+		req.Body, req.ContentLength = io.NopCloser(strings.NewReader("data")), 4
+	}
+	resp, err := routeClient.Do(req)
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return 0, err.Error()
+	}
+	return resp.StatusCode, strings.TrimSpace(string(text))
+}
+
+// waitFor waits for a response that has the given status and contains text.
+func (r route) waitFor(t *testing.T, status int, text string) {
+	t.Helper()
+	var last string
+	eventually(t, fmt.Sprintf("%v returns %d %q", r, status, text), func() bool {
+		code, body := r.send(http.MethodGet)
+		done := code == status && strings.Contains(body, text)
+		if now := fmt.Sprint(code, " ", body); !done && code != 0 && code != http.StatusOK && now != last {
+			last = now
+			t.Logf("%v returns %s", r, now)
+		}
+		return done
+	})
+}
+
+// startLoad sends GET and POST requests until it is stopped. It counts responses by their first word.
+func (r route) startLoad(t *testing.T) *load {
+	ctx, cancel := context.WithCancel(t.Context())
+	l := &load{t: t, stop: cancel, seen: map[string]int{}}
+	for _, method := range []string{http.MethodGet, http.MethodPost} {
+		l.wg.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+				code, body := r.send(method)
+				if code != http.StatusOK {
+					l.fail(fmt.Sprintf("%s %v: %d %s", method, r, code, body))
+					continue
+				}
+				l.succeeded.Add(1)
+				word, _, _ := strings.Cut(body, " ")
+				l.mu.Lock()
+				l.seen[word]++
+				l.mu.Unlock()
+			}
+		})
+	}
+	return l
+}
