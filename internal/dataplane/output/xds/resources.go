@@ -188,7 +188,7 @@ func (l proxyListener) tcp() *listenerv3.Listener {
 	})
 }
 
-// virtualHost routes the host names of a target. The first of a listener's targets may have aliases.
+// virtualHost routes the host names of a target, and any aliases.
 func virtualHost(t target, routes []*routev3.Route, aliases ...string) *routev3.VirtualHost {
 	name := t.String()
 	domains := append([]string{name, naming.LocalHost(name), name + ".fairlead.internal"}, aliases...)

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -102,7 +103,7 @@ func (s *Server) StreamAggregatedResources(st discoveryv3.AggregatedDiscoverySer
 		return r, m.GetNode(), err
 	}
 	return s.serveDiscovery(st.Context(), false, receive, func(r *response) error {
-		m := &discoveryv3.DiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce, VersionInfo: r.nonce}
+		m := &discoveryv3.DiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce.String(), VersionInfo: r.nonce.String()}
 		for _, name := range slices.Sorted(maps.Keys(r.resources)) {
 			m.Resources = append(m.Resources, r.resources[name].body)
 		}
@@ -120,7 +121,7 @@ func (s *Server) DeltaAggregatedResources(st discoveryv3.AggregatedDiscoveryServ
 		return r, m.GetNode(), err
 	}
 	return s.serveDiscovery(st.Context(), true, receive, func(r *response) error {
-		m := &discoveryv3.DeltaDiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce, SystemVersionInfo: r.nonce, RemovedResources: r.removed}
+		m := &discoveryv3.DeltaDiscoveryResponse{TypeUrl: typeURLs[r.kind], Nonce: r.nonce.String(), RemovedResources: r.removed}
 		for _, name := range slices.Sorted(maps.Keys(r.resources)) {
 			m.Resources = append(m.Resources, &discoveryv3.Resource{Name: name, Version: r.resources[name].version, Resource: r.resources[name].body})
 		}
@@ -129,8 +130,9 @@ func (s *Server) DeltaAggregatedResources(st discoveryv3.AggregatedDiscoveryServ
 }
 
 // newRequest returns a request whose kind is negative if the server does not implement typeURL.
-func newRequest(typeURL, nonce string, nack *rpcstatus.Status) *request {
-	r := &request{kind: resourceType(slices.Index(typeURLs[:], typeURL)), nonce: nonce}
+func newRequest(typeURL, nonceText string, nack *rpcstatus.Status) *request {
+	n, _ := strconv.ParseUint(nonceText, 10, 64) // another server's nonce matches no response
+	r := &request{kind: resourceType(slices.Index(typeURLs[:], typeURL)), nonce: nonce(n)}
 	if nack != nil {
 		r.nack = cmp.Or(printable(nack.GetMessage(), maxNACKBytes), "no reason given")
 	}

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -33,8 +33,8 @@ type stream struct {
 	watches [numTypes]*watch
 
 	routesChanged bool // the desired listeners, routes and clusters are out of date
-	responses     uint64
-	lastNACK      string
+	lastNonce     nonce
+	loggedNACK    bool
 	stalled       *time.Timer // runs while the client has to answer a response
 	awaiting      bool        // stalled is running
 }
@@ -43,7 +43,8 @@ func newStream(s *Server, n *node, delta bool, send func(*response) error, onSta
 	st := &stream{
 		snapshot: snapshot{node: n, services: map[string]*service{}},
 		server:   s, client: s.cfg.Hub.Connect(n.identity, n.session, n.library), send: send,
-		stalled: time.AfterFunc(answerTimeout, onStall),
+		stalled:   time.AfterFunc(answerTimeout, onStall),
+		lastNonce: nonce(rand.Uint64N(1 << 50)), // a client may repeat a nonce from its previous stream
 	}
 	st.stalled.Stop()
 	for kind := range numTypes {
@@ -87,16 +88,18 @@ func (s *stream) run(ctx context.Context, requests <-chan *request) error {
 
 func (s *stream) handle(r *request) error {
 	w := s.watches[r.kind]
-	if r.nonce != "" && r.nonce == w.awaited {
+	if r.nonce != 0 && r.nonce == w.awaited {
 		s.awaiting = false // restarts the timer
 	}
-	w.recordAnswer(r)
+	if r.nonce <= s.lastNonce {
+		w.recordAnswer(r)
+	}
 	if r.nack != "" {
 		s.server.metrics.nacks.WithLabelValues(r.kind.String()).Inc()
-		if s.lastNACK == "" { // a client can reject any number of updates
+		if !s.loggedNACK { // a client can reject any number of updates
 			s.server.cfg.Log.Warn("an xDS client rejected an update", "client", s.node.identity.String(), "type", r.kind, "error", r.nack)
 		}
-		s.lastNACK = r.nack
+		s.loggedNACK = true
 	}
 	s.report() // before newer views replace the ones that were just acknowledged
 	var invalid float64
@@ -199,17 +202,17 @@ func (s *stream) push() error {
 	}
 	// Envoy answers a cluster update once the cluster has its endpoints. gRPC needs no ordering, because
 	// it requests each resource by name.
-	if !w[cds].wildcard || w[cds].awaited == "" {
+	if !w[cds].wildcard || w[cds].awaited == 0 {
 		if err := cmp.Or(s.pushType(lds, true), s.pushType(rds, true)); err != nil {
 			return err
 		}
 	}
-	if w[lds].awaited == "" && w[rds].awaited == "" {
+	if w[lds].awaited == 0 && w[rds].awaited == 0 {
 		if err := s.pushType(cds, true); err != nil {
 			return err
 		}
 	}
-	if !slices.ContainsFunc(w[:], func(w *watch) bool { return w.awaited != "" }) {
+	if !slices.ContainsFunc(w[:], func(w *watch) bool { return w.awaited != 0 }) {
 		s.stalled.Stop()
 		s.awaiting = false
 	} else {
@@ -232,13 +235,13 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	if kind != eds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
 		return nil
 	}
-	r := w.next(strconv.FormatUint(s.responses+1, 10), remove)
+	r := w.next(s.lastNonce+1, remove)
 	if r == nil {
 		return nil
 	}
-	s.responses++
+	s.lastNonce++
 	if kind == cds {
-		for name := range r.resources { // Envoy waits for a changed cluster's endpoints, even if it has them
+		for _, name := range r.changed { // Envoy waits for a changed cluster's endpoints, even if it has them
 			delete(s.watches[eds].sent, name)
 		}
 	}

@@ -3,6 +3,7 @@ package xds
 import (
 	"maps"
 	"slices"
+	"strconv"
 )
 
 // resourceType is one of the xDS APIs that the server implements.
@@ -30,10 +31,15 @@ func (t resourceType) String() string { return [...]string{"CDS", "EDS", "LDS", 
 // response of such a type lists all resources, and deletes those that it omits.
 func (t resourceType) hasWildcard() bool { return t == cds || t == lds }
 
+// nonce identifies a response. It increases along a stream, and zero means none.
+type nonce uint64
+
+func (n nonce) String() string { return strconv.FormatUint(uint64(n), 10) }
+
 // request is a discovery request of either protocol variant.
 type request struct {
 	kind  resourceType
-	nonce string
+	nonce nonce
 	nack  string // the error, if the client rejected the response with this nonce
 	// A state-of-the-world request lists all of its names in subscribe.
 	subscribe, unsubscribe []string
@@ -45,8 +51,9 @@ type request struct {
 // response is a discovery response of either protocol variant.
 type response struct {
 	kind      resourceType
-	nonce     string
+	nonce     nonce
 	resources map[string]*resource
+	changed   []string // the keys of resources that are new to the client
 	removed   []string
 }
 
@@ -62,13 +69,13 @@ type watch struct {
 	sent                map[string]*delivery
 	// awaited is the nonce of the last response until the client answers it. No other response is sent
 	// meanwhile, so a slow client skips versions instead of queuing them.
-	awaited string
+	awaited nonce
 }
 
 // delivery is the state of the last version of a resource that was sent.
 type delivery struct {
 	*resource
-	nonce string // empty once the client has answered
+	nonce nonce // zero once the client has answered
 	nack  string
 }
 
@@ -111,36 +118,34 @@ func (w *watch) update(r *request, parse func(string) (target, bool)) (changed b
 		maps.DeleteFunc(w.sent, func(name string, _ *delivery) bool { _, ok := w.names[name]; return !ok })
 	}
 	if changed = first || w.delta || w.wildcard != oldWildcard || !maps.Equal(w.names, oldNames); changed {
-		w.awaited = "" // Envoy does not answer a response for which it no longer has a subscription
+		w.awaited = 0 // Envoy does not answer a response for which it no longer has a subscription
 	}
 	return changed
 }
 
-// recordAnswer applies the ACK or NACK in r.
+// recordAnswer applies the ACK or NACK in r. It also covers earlier responses that were not answered,
+// because clients may merge their requests.
 func (w *watch) recordAnswer(r *request) {
-	if r.nonce == "" {
-		return
-	}
 	if r.nonce == w.awaited {
-		w.awaited = ""
+		w.awaited = 0
 	}
 	for _, d := range w.sent {
-		if d.nonce == r.nonce {
-			d.nonce, d.nack = "", r.nack
+		if d.nonce != 0 && d.nonce <= r.nonce {
+			d.nonce, d.nack = 0, r.nack
 		}
 	}
 }
 
 // next returns the response that brings the client up to date and records it as sent, or returns nil.
 // It removes resources only if remove is set. A rejected resource is not sent again until it changes.
-func (w *watch) next(nonce string, remove bool) *response {
-	if !w.requested || w.awaited != "" {
+func (w *watch) next(nonce nonce, remove bool) *response {
+	if !w.requested || w.awaited != 0 {
 		return nil
 	}
 	r := &response{kind: w.kind, nonce: nonce, resources: map[string]*resource{}}
 	for name, x := range w.desired {
 		if d := w.sent[name]; x != nil && (d == nil || d.version != x.version) {
-			r.resources[name] = x
+			r.resources[name], r.changed = x, append(r.changed, name)
 		}
 	}
 	for name := range w.sent {
@@ -172,5 +177,5 @@ func (w *watch) next(nonce string, remove bool) *response {
 // accepted reports whether the client has acknowledged the desired version of a resource.
 func (w *watch) accepted(name string) bool {
 	x, d := w.desired[name], w.sent[name]
-	return x != nil && d != nil && d.version == x.version && d.nonce == "" && d.nack == ""
+	return x != nil && d != nil && d.version == x.version && d.nonce == 0 && d.nack == ""
 }
