@@ -33,6 +33,7 @@ func main() {
 	slowStart := flag.Duration("slow-start", 0, "wait before listening")
 	lockFile := flag.String("lock-file", "", "lock this file; if it is already locked, write FILE.conflict and exit with status 8")
 	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
+	graceful := flag.Bool("graceful", false, "finish requests before exiting on SIGTERM")
 	flag.Parse()
 	fmt.Printf("testapp %s starting: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
@@ -59,7 +60,9 @@ func main() {
 	server := &http.Server{Handler: newHandler()}
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)
+	drained := make(chan struct{})
 	go func() {
+		defer close(drained)
 		<-term
 		if *ignoreTerm {
 			return
@@ -85,6 +88,9 @@ func main() {
 	if !errors.Is(err, http.ErrServerClosed) {
 		fmt.Println("cannot serve:", err)
 		os.Exit(1)
+	}
+	if *graceful {
+		<-drained
 	}
 }
 

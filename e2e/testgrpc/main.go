@@ -10,16 +10,22 @@ import (
 	"log"
 	"net"
 	"os"
+	"os/signal"
 	"slices"
+	"sync/atomic"
+	"syscall"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	testpb "google.golang.org/grpc/interop/grpc_testing"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 var release = metadata.Pairs("release", os.Getenv("RELEASE"))
 
 func main() {
+	signal.Notify(usr1, syscall.SIGUSR1)
 	l, err := net.Listen("tcp", ":"+os.Getenv("PORT"))
 	if err != nil {
 		log.Fatal(err)
@@ -33,8 +39,16 @@ type server struct {
 	testpb.UnimplementedTestServiceServer
 }
 
-// UnaryCall echoes the payload.
+var (
+	calls atomic.Int64
+	usr1  = make(chan os.Signal, 1) // never read, so the signal stays in it
+)
+
+// UnaryCall echoes the payload. After SIGUSR1, every third call fails.
 func (server) UnaryCall(ctx context.Context, req *testpb.SimpleRequest) (*testpb.SimpleResponse, error) {
+	if len(usr1) > 0 && calls.Add(1)%3 == 0 {
+		return nil, status.Error(codes.Internal, "injected failure")
+	}
 	return &testpb.SimpleResponse{Payload: req.Payload}, grpc.SetTrailer(ctx, release)
 }
 
