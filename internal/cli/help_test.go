@@ -27,6 +27,7 @@ func TestHelp_EveryCommandHasValidExamples(t *testing.T) {
 	}
 	for line := range strings.Lines(allExamples) {
 		command, _, _ := strings.Cut(line, "#")
+		command, _, _ = strings.Cut(command, " > ")
 		if _, err := kong.Must(&commands{}).Parse(strings.Fields(command)[1:]); err != nil {
 			t.Errorf("example %q: %v", line, err)
 		}

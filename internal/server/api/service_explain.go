@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
 // ExplainService reports a service's problems and their causes, by comparing its stored and observed
@@ -37,7 +38,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		Verdicts:      a.health.verdicts(name),
-		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClientAlerts(ctx, name),
+		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
 	})
@@ -64,7 +65,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	health := a.health.registeredHealth(name)
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
 	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
-		a.healthFindings(name, nil), a.deniedClientAlerts(ctx, name))
+		a.healthFindings(name, nil), a.clientAlerts(ctx, name))
 	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}
@@ -91,22 +92,25 @@ func (a *serviceAPI) healthFindings(name string, processes []fleet.Instance) (li
 	return append(lines, a.outlierFindings(name, processes)...)
 }
 
-// deniedClientAlerts reports clients that a service's policy denies but that still cache its view.
-func (a *serviceAPI) deniedClientAlerts(ctx context.Context, name string) (out alert.List) {
-	n := int32(a.views.DeniedCount(name))
-	if n == 0 {
-		return nil
-	}
-	for _, r := range a.views.Subscriptions(ctx, name, 0).Subscribers {
-		if r.DeniedFor > 0 && r.Connected && len(out) < maxListedClients {
-			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
+// clientAlerts reports clients that a service's policy denies but that still cache its view, and clients
+// that did not apply its latest view.
+func (a *serviceAPI) clientAlerts(ctx context.Context, name string) alert.List {
+	var denied, rejecting alert.List
+	all := a.views.Subscriptions(ctx, name, 0)
+	for _, r := range all.Subscribers {
+		switch state := r.State(); {
+		case state == routing.SyncDenied && r.Connected && len(denied) < maxListedClients:
+			denied.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
 				r.Role, r.Name, r.DeniedFor)
+		case state == routing.SyncRejected && len(rejecting) < maxListedClients:
+			rejecting.Add("ClientRejectedUpdate", "{role}/{name} did not fully apply the latest update: {error}. Run `fairlead clients list {service}`.",
+				r.Role, r.Name, r.NackReason, name)
 		}
 	}
-	if more := int(n) - len(out); more > 0 {
-		out.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead clients list {service}`.", more, name)
+	if more := all.Denied - len(denied); more > 0 {
+		denied.Add("MoreClientsDenied", "{count} more clients are denied by policy. Run `fairlead clients list {service}`.", more, name)
 	}
-	return out
+	return append(denied, rejecting...)
 }
 
 // maxOutlierFindings limits how many failing instances `fairlead explain` lists.

@@ -38,8 +38,16 @@ func procedures() map[string][]string {
 			}
 		}
 	}
+	for service, method := range map[string]string{ads: "/DeltaAggregatedResources", lrs: "/StreamLoadStats"} {
+		out[service] = []string{service + method}
+	}
 	return out
 }
+
+const (
+	ads = "envoy.service.discovery.v3.AggregatedDiscoveryService"
+	lrs = "envoy.service.load_stats.v3.LoadReportingService"
+)
 
 // allowed lists the services and methods that each subject should be able to call on each socket.
 var allowed = map[Socket]map[Subject]string{
@@ -59,6 +67,11 @@ var allowed = map[Socket]map[Subject]string{
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",
 		Subject(identity.Gateway): "", Subject(identity.Operator): "", Subject(identity.Host): "CreditService", Subject(identity.Caller): "", Subject(identity.Service): "",
+	},
+	SocketXDS: {
+		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",
+		Subject(identity.Gateway): "", Subject(identity.Relay): "", Subject(identity.Agent): "",
+		Subject(identity.Caller): ads + " " + lrs, Subject(identity.Service): ads + " " + lrs,
 	},
 	SocketRelay: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",
