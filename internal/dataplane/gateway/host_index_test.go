@@ -33,6 +33,11 @@ func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
 		"a.corp.test":            {"", "admin"},
 		"gone.localhost":         {"", "gone"},
 
+		"Shop.fairlead.internal.":        {"shop", "shop"},
+		"blue---admin.fairlead.internal": {"", "admin blue"},
+		"gone.fairlead.internal":         {"", "gone"},
+		"pay.fairlead.internal":          {},
+
 		"xn----7sb.example.com":        {"any", "any"},
 		"blue---xn----7sb.example.com": {"any blue", "any blue"},
 

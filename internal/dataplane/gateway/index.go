@@ -81,7 +81,8 @@ func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
 type hostIndex struct {
 	exact    map[string]*service
 	wildcard map[string]*service // keyed by the domain that follows "*."
-	// names lists the host names of live services, sorted. It omits the aliases for traffic tags.
+	// names lists the host names of live services, sorted. It omits NAME.fairlead.internal and the
+	// aliases for traffic tags.
 	names []string
 }
 
@@ -90,6 +91,7 @@ func indexHosts(routes []routetable.Route, services map[string]*service, limit r
 	ix := &hostIndex{exact: map[string]*service{}, wildcard: map[string]*service{}}
 	routes = slices.DeleteFunc(slices.Clone(routes), func(r routetable.Route) bool { return r.Visibility > limit })
 	for _, r := range routes {
+		ix.exact[naming.InternalHost(r.Service)] = services[r.Service] // not listed in names
 		if !r.Deleted {
 			ix.add(naming.LocalHost(r.Service), services[r.Service])
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// PublicHosts maps each host name that the public listeners serve to its service. It omits the aliases
-// for traffic tags.
+// PublicHosts maps each host name that the public listeners serve to its service. It omits
+// NAME.fairlead.internal and the aliases for traffic tags.
 func (g *Gateway) PublicHosts() map[string]string {
 	hosts := map[string]string{}
 	if ix := g.router.index.Load(); ix != nil {

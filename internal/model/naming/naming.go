@@ -16,6 +16,7 @@ const (
 	TagSeparator   = "---"
 	WildcardPrefix = "*."
 	LocalDomain    = "localhost"
+	InternalDomain = "fairlead.internal" // the zone of the DNS server
 	punycodePrefix = "xn--"
 )
 
@@ -100,21 +101,32 @@ func NormalizeHostName(service, name string) (string, error) {
 	if _, _, tagged := CutTag(n); tagged {
 		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
 	}
-	if owner := localhostService(labels); owner != "" && owner != service {
-		return "", Invalidf("NAME."+LocalDomain+" is reserved for service NAME; use another domain",
-			"host name %q is reserved for service %s", name, owner)
+	for _, reserved := range []string{LocalDomain, InternalDomain} {
+		if owner := labelBefore(domain, reserved); owner != "" && owner != service {
+			return "", Invalidf("NAME."+reserved+" is reserved for service NAME; use another domain",
+				"host name %q is reserved for service %s", name, owner)
+		}
+	}
+	if wildcard && domain == InternalDomain {
+		return "", Invalidf("name a domain of your own, e.g. *.example.com", "host name %q covers the names of other services", name)
 	}
 	return n, nil
 }
 
-// localhostService returns "web" for the labels of web.localhost, and "" outside .localhost.
-func localhostService(labels []string) string {
-	n := len(labels)
-	if n < 2 || labels[n-1] != LocalDomain {
+// labelBefore returns the label of host that precedes domain, or "" if host is not under domain.
+func labelBefore(host, domain string) string {
+	prefix, ok := strings.CutSuffix(host, "."+domain)
+	if !ok {
 		return ""
 	}
-	return labels[n-2]
+	return prefix[strings.LastIndexByte(prefix, '.')+1:]
 }
+
+// InternalHost returns a service's name in DNS, NAME.fairlead.internal.
+func InternalHost(service string) string { return service + "." + InternalDomain }
+
+// IsInternalHost reports whether a lower-case host name is under fairlead.internal.
+func IsInternalHost(host string) bool { return strings.HasSuffix(host, "."+InternalDomain) }
 
 // LocalHost returns a service's default host name, NAME.localhost.
 func LocalHost(service string) string { return service + "." + LocalDomain }

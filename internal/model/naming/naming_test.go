@@ -14,3 +14,15 @@ func TestPunycode_IsNotATag(t *testing.T) {
 		}
 	}
 }
+
+func TestNormalizeHostName_ReservedDomains(t *testing.T) {
+	for host, valid := range map[string]bool{
+		"web.localhost": true, "a.web.localhost": true, "db.localhost": false, "*.db.localhost": false,
+		"web.fairlead.internal": true, "*.web.fairlead.internal": true, "db.corp.internal": true,
+		"DB.fairlead.internal.": false, "web.db.fairlead.internal": false, "*.fairlead.internal": false,
+	} {
+		if _, err := NormalizeHostName("web", host); (err == nil) != valid {
+			t.Errorf("NormalizeHostName(%q) = %v, want valid = %t", host, err, valid)
+		}
+	}
+}

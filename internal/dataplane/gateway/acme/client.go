@@ -117,7 +117,8 @@ func (c *Client) Stop() {
 	c.cache.Stop()
 }
 
-// SetNames replaces the set of managed host names, ignoring wildcards and names under .localhost.
+// SetNames replaces the set of managed host names, ignoring wildcards and names under .localhost
+// and .fairlead.internal.
 // Cached certificates are available when it returns. Others are obtained in the background.
 func (c *Client) SetNames(hosts []string) {
 	c.mu.Lock()
@@ -145,7 +146,9 @@ func (c *Client) SetNames(hosts []string) {
 	}
 }
 
-func eligible(host string) bool { return !naming.IsLocalHost(host) && !strings.Contains(host, "*") }
+func eligible(host string) bool {
+	return !naming.IsLocalHost(host) && !naming.IsInternalHost(host) && !strings.Contains(host, "*")
+}
 
 // State is the state of one host name.
 type State struct {

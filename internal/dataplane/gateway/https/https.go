@@ -122,7 +122,7 @@ func (m *Manager) Refresh() *routing.HTTPSReport {
 	report := &routing.HTTPSReport{Port: m.port, ReloadError: errorText(m.files.problem())}
 	for _, host := range hosts {
 		c := m.describe(services[host], host)
-		if !c.NotAfter.IsZero() || !naming.IsLocalHost(host) {
+		if !c.NotAfter.IsZero() || !naming.IsLocalHost(host) && !naming.IsInternalHost(host) {
 			report.Certificates = append(report.Certificates, c)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 
 // serve starts all listeners with a handler that responds with "CLIENT PROTOCOL INTERNAL".
 func serve(t *testing.T, cfg Config, trusted string) *Set {
-	cert, key := tlstest.Files(t, time.Hour, "shop.example.com")
+	cert, key := tlstest.Files(t, time.Hour, "shop.example.com", "shop.fairlead.internal")
 	certs, err := https.New(https.Config{
 		Files: []https.KeyPair{{CertFile: cert, KeyFile: key}},
 		Hosts: func() map[string]string { return nil }, Log: slog.Default(),
@@ -70,6 +70,7 @@ func TestPlainListeners(t *testing.T) {
 		{"header not enabled", Config{}, HTTP, trusted, header + request, "400"},
 		{"redirect", redirect, HTTP, trusted, request, redirected},
 		{"no certificate", redirect, HTTP, trusted, "GET / HTTP/1.1\r\nHost: shop.localhost\r\n", served},
+		{"name from DNS", redirect, HTTP, trusted, "GET / HTTP/1.1\r\nHost: shop.fairlead.internal\r\n", served},
 		{"TLS at a proxy", redirect, HTTP, trusted, forwarded, served},
 		{"TLS claimed by a client", redirect, HTTP, untrusted, forwarded, redirected},
 		{"internal", redirect, Internal, trusted, request, "200 127.0.0.1 HTTP/1.1 true"},

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/headers"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 // interceptPlainHTTP answers ACME challenges and sends redirects on the public HTTP listener.
@@ -37,6 +38,9 @@ func (s *Set) redirect(w http.ResponseWriter, r *http.Request, port int) bool {
 	host, target := (&url.URL{Host: r.Host}).Hostname(), r.URL.RequestURI()
 	if !strings.HasPrefix(target, "/") || !s.cfg.Certificates.Covers(host) {
 		return false
+	}
+	if naming.IsInternalHost(strings.TrimSuffix(strings.ToLower(host), ".")) {
+		return false // clients inside the cluster use these names, and may not trust the certificate
 	}
 	authority := strings.TrimSuffix(net.JoinHostPort(host, strconv.Itoa(port)), ":443")
 	http.Redirect(w, r, "https://"+authority+target, http.StatusPermanentRedirect)
