@@ -42,6 +42,10 @@ type Attributes struct {
 	// Shares is the traffic split between revisions. Unlisted revisions receive requests only if the
 	// split has no usable endpoint.
 	Shares []Share `json:"shares,omitempty"`
+	// Deployed is set if Fairlead runs the instances, in which case their ports are dynamic.
+	Deployed bool `json:"deployed,omitempty"`
+	// Gateways lists the gateway listeners that serve a deployed service, as sorted IP:port addresses.
+	Gateways []string `json:"gateways,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -111,9 +111,13 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		}
 	}
 	p.listenAddrs.Store(g.gateway.HostAddr().String(), nil)
+	var internalAddress string
+	if addr := g.gateway.Addr(listener.Internal); addr != nil {
+		internalAddress = addr.String()
+	}
 	g.routes, err = routeclient.Open(routeclient.Config{
-		HTTPS: g.httpsReport,
-		Name:  cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
+		HTTPS: g.httpsReport, InternalAddress: internalAddress,
+		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,
 		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Validate: gateway.ValidateRoute, Log: p.log,

@@ -263,9 +263,11 @@ type RouteHello struct {
 	// The highest epoch that the gateway has persisted.
 	Epoch *Epoch `protobuf:"bytes,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The name and version of the client library.
-	Library       string `protobuf:"bytes,8,opt,name=library,proto3" json:"library,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Library string `protobuf:"bytes,8,opt,name=library,proto3" json:"library,omitempty"`
+	// The address of the listener for cluster-local services. Empty if there is none.
+	InternalAddress string `protobuf:"bytes,9,opt,name=internal_address,json=internalAddress,proto3" json:"internal_address,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RouteHello) Reset() {
@@ -350,6 +352,13 @@ func (x *RouteHello) GetEpoch() *Epoch {
 func (x *RouteHello) GetLibrary() string {
 	if x != nil {
 		return x.Library
+	}
+	return ""
+}
+
+func (x *RouteHello) GetInternalAddress() string {
+	if x != nil {
+		return x.InternalAddress
 	}
 	return ""
 }
@@ -2592,8 +2601,12 @@ type ViewAttributes struct {
 	// thousandths. 0 means 500; -1 means no minimum.
 	GuardFloor int32 `protobuf:"varint,6,opt,name=guard_floor,json=guardFloor,proto3" json:"guard_floor,omitempty"`
 	// Sorted by name.
-	Tags          []*RouteTag   `protobuf:"bytes,7,rep,name=tags,proto3" json:"tags,omitempty"`
-	Shares        []*RouteShare `protobuf:"bytes,8,rep,name=shares,proto3" json:"shares,omitempty"`
+	Tags   []*RouteTag   `protobuf:"bytes,7,rep,name=tags,proto3" json:"tags,omitempty"`
+	Shares []*RouteShare `protobuf:"bytes,8,rep,name=shares,proto3" json:"shares,omitempty"`
+	// Set if Fairlead runs the instances, in which case their ports are dynamic.
+	Deployed bool `protobuf:"varint,9,opt,name=deployed,proto3" json:"deployed,omitempty"`
+	// The gateway listeners that serve a deployed service, as sorted IP:port addresses.
+	Gateways      []string `protobuf:"bytes,10,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2680,6 +2693,20 @@ func (x *ViewAttributes) GetTags() []*RouteTag {
 func (x *ViewAttributes) GetShares() []*RouteShare {
 	if x != nil {
 		return x.Shares
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetDeployed() bool {
+	if x != nil {
+		return x.Deployed
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
 	}
 	return nil
 }
@@ -3532,7 +3559,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x125\n" +
 	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbyeB\t\n" +
-	"\amessage\"\xb8\x02\n" +
+	"\amessage\"\xe3\x02\n" +
 	"\n" +
 	"RouteHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -3542,7 +3569,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\aserving\x18\x05 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x06 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x12(\n" +
 	"\x05epoch\x18\a \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
-	"\alibrary\x18\b \x01(\tR\alibrary\"U\n" +
+	"\alibrary\x18\b \x01(\tR\alibrary\x12)\n" +
+	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xd6\x01\n" +
@@ -3710,7 +3738,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xff\x02\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xb7\x03\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -3720,7 +3748,10 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\vguard_floor\x18\x06 \x01(\x05R\n" +
 	"guardFloor\x12)\n" +
 	"\x04tags\x18\a \x03(\v2\x15.fairlead.v1.RouteTagR\x04tags\x12/\n" +
-	"\x06shares\x18\b \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x1a9\n" +
+	"\x06shares\x18\b \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12\x1a\n" +
+	"\bdeployed\x18\t \x01(\bR\bdeployed\x12\x1a\n" +
+	"\bgateways\x18\n" +
+	" \x03(\tR\bgateways\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +

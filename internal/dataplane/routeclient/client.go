@@ -39,6 +39,8 @@ type Config struct {
 	Session string
 	// HostAddress accepts connections from hosts, and PublicAddress accepts user requests.
 	HostAddress, PublicAddress string
+	// InternalAddress accepts requests for cluster-local services. It may be empty.
+	InternalAddress string
 	// Library is the client software and version, for status output.
 	Library string
 	// Path is the route table's cache file, which no other process may write.

@@ -227,7 +227,7 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	defer c.mu.Unlock()
 	m := &pb.RouteHello{
 		Name: c.cfg.Name, Session: c.cfg.Session,
-		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, Library: c.cfg.Library,
+		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, InternalAddress: c.cfg.InternalAddress, Library: c.cfg.Library,
 		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
 	if c.rejectedIncarnation != "" { // send the epoch that made the last server outdated

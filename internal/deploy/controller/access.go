@@ -6,6 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -24,6 +25,12 @@ func (sc *storeCache) tombstone(s *service.Snapshot) routetable.Route {
 	defer sc.mu.Unlock()
 	visibility := max(s.Routes.Value.Current.Visibility, sc.access.Access(s).Visibility)
 	return routetable.Route{Service: s.Service, Deleted: true, Visibility: visibility}
+}
+
+func (sc *storeCache) visibility(s *service.Snapshot) routetable.Visibility {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.Access(s).Visibility
 }
 
 func (sc *storeCache) exposureRecord(name string) service.Doc[exposure.Exposure] {
@@ -51,11 +58,24 @@ func (u *cacheUpdate) changesPublishedSettings() bool {
 // IsExposed reports whether an operator has exposed the service.
 func (s State) IsExposed(service string) bool { return s.cache.exposureRecord(service).Exists() }
 
-// ViewAttributes returns a with the protocol and labels of the service, if it is deployed. A change
-// in the result also triggers RoutesChanged.
-func (s State) ViewAttributes(service string, a view.Attributes) view.Attributes {
-	if snapshot := s.cache.snapshot(service); snapshot.Deployed() {
-		a.Protocol, a.Labels = snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+// GatewayListeners returns the addresses at which clients should reach gateways.
+func (s State) GatewayListeners() routing.GatewayListeners {
+	return service.GatewayListeners(s.cluster.knownGateways())
+}
+
+// ViewAttributes returns a with the protocol and labels of the service, if it is deployed, and those
+// of the gateways' listeners that serve it. A change in the service also triggers RoutesChanged.
+func (s State) ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes {
+	snapshot := s.cache.snapshot(service)
+	if !snapshot.Deployed() {
+		return a
+	}
+	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+	switch s.cache.visibility(snapshot) {
+	case routetable.Public:
+		a.Gateways = gateways.Public
+	case routetable.Internal:
+		a.Gateways = gateways.Internal
 	}
 	return a
 }

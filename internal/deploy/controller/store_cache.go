@@ -350,11 +350,17 @@ func revokedHost(k store.Key) (string, bool) {
 }
 
 // State gives other leader tasks read access to deployments. It is safe for concurrent use.
-type State struct{ cache *storeCache }
+type State struct {
+	cache   *storeCache
+	cluster *cluster
+}
 
 // State returns read access to the leader's deployment records. Call it only from a leader task that
 // is run by the same elector as the controller.
-func (c *Controller) State() State { return State{c.latestTerm.Load().cache} }
+func (c *Controller) State() State {
+	t := c.latestTerm.Load()
+	return State{t.cache, t.cluster}
+}
 
 // Routes returns the published routes and the number of the store commit that last changed them.
 func (s State) Routes() ([]routetable.Route, uint64) { return s.cache.publishedRoutes() }

@@ -54,9 +54,11 @@ type Deployments interface {
 	IsActive(service string) bool
 	// IsExposed reports whether an operator has exposed the service.
 	IsExposed(service string) bool
-	// ViewAttributes returns a with the protocol and labels of the service, if it is deployed. A
-	// change advances the sequence that Routes returns.
-	ViewAttributes(service string, a view.Attributes) view.Attributes
+	// GatewayListeners returns the addresses at which clients should reach gateways.
+	GatewayListeners() routing.GatewayListeners
+	// ViewAttributes returns a with the protocol, labels and gateways of the service, if it is
+	// deployed. A change in the service advances the sequence that Routes returns.
+	ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.

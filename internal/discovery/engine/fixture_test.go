@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -205,7 +206,11 @@ func (l *fakeLeader) HasService(name string) bool {
 
 func (l *fakeLeader) IsExposed(string) bool { return false }
 
-func (l *fakeLeader) ViewAttributes(_ string, a view.Attributes) view.Attributes { return a }
+func (l *fakeLeader) GatewayListeners() routing.GatewayListeners { return routing.GatewayListeners{} }
+
+func (l *fakeLeader) ViewAttributes(_ string, a view.Attributes, _ routing.GatewayListeners) view.Attributes {
+	return a
+}
 
 func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
 

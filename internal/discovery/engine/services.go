@@ -38,7 +38,7 @@ func (ls *leaderState) applySettings(name string) {
 
 // attributes returns the settings to publish in a service's view.
 func (ls *leaderState) attributes(name string) view.Attributes {
-	return ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes())
+	return ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes(), ls.gateways)
 }
 
 // reconfigure applies changed settings to a service and its instances.
@@ -50,7 +50,7 @@ func (ls *leaderState) reconfigure(name string) {
 	}
 }
 
-// syncRoutes passes the leader's current epoch and latest routes on to the code that builds views.
+// syncRoutes passes the leader's current epoch, gateways and routes on to the code that builds views.
 func (ls *leaderState) syncRoutes() {
 	if e := ls.leader.Epoch(); e != ls.eval.Epoch {
 		ls.engine.cfg.Publisher.BeginTerm(e)
@@ -59,10 +59,11 @@ func (ls *leaderState) syncRoutes() {
 		}
 	}
 	all, at := ls.leader.Routes()
-	if at == ls.publisher.routesSequence {
+	gateways := ls.leader.GatewayListeners()
+	if at == ls.publisher.routesSequence && gateways.Equal(ls.gateways) {
 		return
 	}
-	ls.publisher.routesSequence = at
+	ls.publisher.routesSequence, ls.gateways = at, gateways
 	routed := map[string]bool{} // by service
 	for _, r := range all {
 		if routed[r.Service] = true; ls.services[r.Service] == nil {

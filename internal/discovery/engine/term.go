@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -61,6 +62,7 @@ type leaderState struct {
 	alerts     *alertSet
 	settings   settings
 	services   serviceMap
+	gateways   routing.GatewayListeners // as last published in views
 	latency    ejectionLatencyTracker
 	tickCount  uint64
 	lastTickAt time.Time

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/view"
@@ -123,7 +124,11 @@ type GatewayState struct {
 	HostAddress   string // dialed by hosts
 	PublicAddress string // receives client requests
 	Library       string // self-reported program name and version
-	Connected     bool
+	// InternalAddress receives requests for cluster-local services. It may be empty.
+	InternalAddress string
+	// PeerIP is the address from which the gateway connected. It may be empty.
+	PeerIP    string
+	Connected bool
 	// SinceLastSeen is measured on the leader's monotonic clock.
 	SinceLastSeen time.Duration
 	// Serving and Persisted are the last reported versions of its active and on-disk route tables.
@@ -152,6 +157,14 @@ type GatewayState struct {
 	Saturated map[string]Saturation
 	// HTTPS is nil unless the gateway has reported an HTTPS listener.
 	HTTPS *HTTPSReport
+}
+
+// GatewayListeners holds the sorted IP:port addresses at which clients can reach gateways.
+type GatewayListeners struct{ Public, Internal []string }
+
+// Equal reports whether l and other have the same addresses.
+func (l GatewayListeners) Equal(other GatewayListeners) bool {
+	return slices.Equal(l.Public, other.Public) && slices.Equal(l.Internal, other.Internal)
 }
 
 // Saturation reports which limits all of a service's instances have reached at one gateway.

@@ -29,6 +29,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
+			Deployed: a.Deployed, Gateways: a.Gateways,
 		})
 	}
 	return p
@@ -56,7 +57,8 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		c.Attributes = &view.Attributes{
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
-			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare), Unrecognized: unknownFields(a),
+			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
+			Deployed: a.Deployed, Gateways: a.Gateways, Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil

@@ -40,6 +40,7 @@ var stringRules = map[string]stringRule{
 	"InstanceOffer.address":   ruleFromValidator(Address),
 	"RelayState.address":      normalizeAddress,
 	"credit_address":          normalizeAddress,
+	"internal_address":        normalizeAddress,
 	"public_address":          normalizeAddress,
 
 	"ReportOutcomesRequest.zone":     singleLine(maxLabelBytes),

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -54,6 +56,7 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 	s.replaceStream(f)
 	defer s.markDisconnected(f)
 	g := stateFromHello(hello)
+	g.PeerIP = peerIP(stream.Context())
 	epoch, err := s.cfg.Admit(f.ctx, g)
 	if err != nil {
 		return f.denyAdmission(err)
@@ -106,11 +109,21 @@ func (gs *gatewayStream) awaitHello() (*pb.RouteHello, error) {
 func stateFromHello(h *pb.RouteHello) routing.GatewayState {
 	return routing.GatewayState{
 		Name: h.GetName(), Session: h.GetSession(), HostAddress: h.GetCreditAddress(), PublicAddress: h.GetPublicAddress(),
-		Library:   h.GetLibrary(),
+		InternalAddress: h.GetInternalAddress(), Library: h.GetLibrary(),
 		Connected: true,
 		Serving:   wire.Version(h.GetServing().GetVersion()), ServingDigest: h.GetServing().GetDigest(),
 		Persisted: wire.Version(h.GetPersisted().GetVersion()), Epoch: wire.Epoch(h.GetEpoch()),
 	}
+}
+
+// peerIP returns the IP address of a stream's client, or "" if it has none.
+func peerIP(ctx context.Context) string {
+	if p, ok := peer.FromContext(ctx); ok {
+		if addr, ok := p.Addr.(*net.TCPAddr); ok {
+			return addr.IP.String()
+		}
+	}
+	return ""
 }
 
 // denyAdmission sends err to the gateway as the reason it cannot join, and returns the RPC's result.

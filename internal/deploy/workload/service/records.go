@@ -232,6 +232,10 @@ type Gateway struct {
 	HostAddress string `json:"hostAddress"`
 	// Public is the address that accepts requests. It is used in service URLs.
 	Public string `json:"public"`
+	// Internal is the address that accepts requests for cluster-local services. It may be empty.
+	Internal string `json:"internal,omitempty"`
+	// PeerIP is the address from which the gateway last connected to the leader.
+	PeerIP string `json:"peerIP,omitempty"`
 	// Serving and Persisted are the last route table versions that the gateway acknowledged as active
 	// and as saved to disk. They may lag, which only delays stopping instances.
 	Serving   view.Version `json:"serving"`

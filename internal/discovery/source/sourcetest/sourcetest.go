@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -142,7 +143,11 @@ func (h *Harness) Expect(want ...string) {
 // noDeployments is a stub deploy controller that has no services.
 type noDeployments struct{}
 
-func (noDeployments) ViewAttributes(_ string, a view.Attributes) view.Attributes { return a }
+func (noDeployments) GatewayListeners() routing.GatewayListeners { return routing.GatewayListeners{} }
+
+func (noDeployments) ViewAttributes(_ string, a view.Attributes, _ routing.GatewayListeners) view.Attributes {
+	return a
+}
 
 func (noDeployments) IsExposed(string) bool         { return false }
 func (noDeployments) HasService(string) bool        { return false }
