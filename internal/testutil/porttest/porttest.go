@@ -71,12 +71,13 @@ const firstPort, numPorts = 10000, 9000
 var portCounter atomic.Int32
 
 // Free returns a loopback address on which the test can listen repeatedly. A UDP socket reserves the
-// port against other callers of Free, in any process, until the test finishes.
+// port against other callers of Free, in any process, until the test finishes. It is bound to another
+// loopback address, so that the test can use the port for UDP too.
 func Free(t testing.TB) string {
 	t.Helper()
 	for range numPorts {
 		port := firstPort + (os.Getpid()*37+int(portCounter.Add(1)))%numPorts
-		reservation, err := net.ListenPacket("udp4", loopback(port))
+		reservation, err := net.ListenPacket("udp4", "127.0.0.254:"+strconv.Itoa(port))
 		if err != nil {
 			continue // already reserved
 		}
