@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/dns"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -23,7 +24,8 @@ type outputs struct {
 	hub          *downstream.Hub
 	grpc         *grpc.Server // nil without --xds
 	xdsListeners []net.Listener
-	addresses    []string // for the startup message
+	dns          *dns.Server // nil without --dns
+	addresses    []string    // for the startup message
 	tasks        []*task
 }
 
@@ -60,7 +62,9 @@ func checkOutputs(o options.Outputs, isRelay bool) error {
 			return err
 		}
 	}
-	// DNS: check the address here.
+	if o.DNS != "" {
+		return checkListenable(listenFlag{"--dns", o.DNS})
+	}
 	return nil
 }
 
@@ -77,7 +81,17 @@ func openOutputs(p *process, hub *downstream.Hub, cfg outputsConfig) (*outputs, 
 			return o, listenError("--xds", address, err)
 		}
 	}
-	// DNS: listen here, with cfg.DNS, cfg.dnsIdentity and cfg.xds.Zone. Start and stop it below.
+	if cfg.DNS != "" {
+		var err error
+		o.dns, err = dns.Listen(cfg.DNS, dns.Config{
+			Hub: hub, Identity: cfg.dnsIdentity, Zone: cfg.xds.Zone, Metrics: p.ops.Registry(), Log: p.log.With("component", "dns"),
+		})
+		if err != nil {
+			return o, listenError("--dns", cfg.DNS, err)
+		}
+		p.listenAddrs.Store(o.dns.Addr().String(), nil)
+		o.addresses = append(o.addresses, "DNS "+o.dns.Addr().String())
+	}
 	return o, nil
 }
 
@@ -111,6 +125,9 @@ func (o *outputs) serve(ctx context.Context) {
 		o.tasks = append(o.tasks, startTask(ctx, func(context.Context) error { return serveError("xDS", o.grpc.Serve(l)) }))
 	}
 	o.xdsListeners = nil // the server closes them
+	if o.dns != nil {
+		o.tasks = append(o.tasks, startTask(ctx, o.dns.Run))
+	}
 }
 
 func (o *outputs) printAddresses() {
@@ -129,6 +146,9 @@ func (o *outputs) stop() error {
 	}
 	for _, l := range o.xdsListeners {
 		errs = append(errs, l.Close())
+	}
+	if o.dns != nil {
+		errs = append(errs, o.dns.Close())
 	}
 	for _, t := range o.tasks {
 		errs = append(errs, t.stop())

@@ -9,7 +9,6 @@ package dns
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -46,7 +45,7 @@ type Server struct {
 func Listen(address string, cfg Config) (*Server, error) {
 	listener, conn, err := bind(address)
 	if err != nil {
-		return nil, fmt.Errorf("cannot listen for DNS queries: %w", err)
+		return nil, err
 	}
 	self := listener.Addr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 	wildcard := self.IsUnspecified()
