@@ -7,12 +7,12 @@ cd "$(dirname "$0")/.."
 
 containers=(runc slirp4netns newuidmap unshare nsenter)
 integration=(
-  gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox "${containers[@]}"
+  gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox dig "${containers[@]}"
 )
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
-  all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec) ;;
-  bench) need=(gcc sqlite3 wrk h2load haproxy caddy traefik "${containers[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns) ;;
+  bench) need=(gcc sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 
@@ -20,10 +20,10 @@ esac
 declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
-  [django-admin]=python3-django
+  [django-admin]=python3-django [dig]=bind9-dnsutils
 )
 declare -A conda_version=([caddy]=2.11.2 [traefik]=3.7.1)
-declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec)
+declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns)
 
 cache=${XDG_CACHE_HOME:-${HOME:-}/.cache}/fairlead-dev
 export PATH="$PATH:/usr/sbin:/sbin:$cache/bin"
@@ -72,7 +72,11 @@ install_conda() {
 
 install_go() {
   echo "building: $1"
-  quietly go build -modfile=tools/go.mod -o "$cache/bin/$1" "${go_tool[$1]}"
+  if [ -d "${go_tool[$1]}" ]; then # a module of its own
+    quietly go build -C "${go_tool[$1]}" -o "$cache/bin/$1" .
+  else
+    quietly go build -modfile=tools/go.mod -o "$cache/bin/$1" "${go_tool[$1]}"
+  fi
 }
 
 status=0 packages=()
