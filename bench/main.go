@@ -42,6 +42,7 @@ var benchmarks = []benchmark{
 	{"pick", "resolver pick latency with 3,000 endpoints", benchResolverPick},
 	{"coldstart", "resolver startup from persisted views", benchResolverColdStart},
 	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
+	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"commits", "store commit throughput", benchStoreCommits},
 }
 
