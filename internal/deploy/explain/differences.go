@@ -51,7 +51,7 @@ func (e *explainer) differences() (out alert.List) {
 			out = append(out, e.explainInstanceProblems(r.Value)...)
 		}
 	}
-	return slices.Concat(out, e.unreachableHostAlerts(), e.DeniedClients)
+	return slices.Concat(out, e.unreachableHostAlerts(), e.ClientAlerts)
 }
 
 func (e *explainer) unreachableHostAlerts() (out alert.List) {

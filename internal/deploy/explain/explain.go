@@ -21,7 +21,7 @@ type Input struct {
 	IsLeader      bool                              // whether hosts and gateways report to this replica
 	PendingStops  []service.PendingStop             // instance stops that are waiting for clients
 	ServiceAlerts alert.List                        // most severe first
-	DeniedClients alert.List                        // clients that were refused access to the service
+	ClientAlerts  alert.List                        // clients that are denied or that rejected an update
 	OtherAlerts   alert.List                        // alerts about instance health and the whole cluster
 	Now           time.Time
 }

@@ -67,7 +67,7 @@ func parseTarget(name string) (t target, ok bool) {
 // parseAuthority parses the name in a gRPC target, which may have a port and Fairlead's DNS domain.
 func parseAuthority(name string) (target, bool) {
 	name, _, _ = strings.Cut(name, ":")
-	return parseTarget(strings.TrimSuffix(name, ".fairlead.internal"))
+	return parseTarget(strings.TrimSuffix(name, "."+naming.InternalDomain))
 }
 
 func (t target) String() string {
@@ -191,7 +191,7 @@ func (l proxyListener) tcp() *listenerv3.Listener {
 // virtualHost routes the host names of a target, and any aliases.
 func virtualHost(t target, routes []*routev3.Route, aliases ...string) *routev3.VirtualHost {
 	name := t.String()
-	domains := append([]string{name, naming.LocalHost(name), name + ".fairlead.internal"}, aliases...)
+	domains := append([]string{name, naming.LocalHost(name), name + "." + naming.InternalDomain}, aliases...)
 	slices.Sort(domains)
 	return &routev3.VirtualHost{Name: name, Domains: slices.Compact(domains), Routes: routes}
 }
