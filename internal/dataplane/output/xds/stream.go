@@ -22,6 +22,9 @@ const (
 	answerTimeout = time.Minute
 	// retryInterval is the time between attempts to subscribe to services after a limit was reached.
 	retryInterval = time.Second
+	// rebindInterval is the time after which Envoy is sent a rejected listener again. Envoy rejects one
+	// whose port is in use, for example by its predecessor, and does not retry by itself.
+	rebindInterval = 5 * time.Second
 )
 
 // stream is the state of one aggregated discovery (ADS) stream. It is used by one goroutine.
@@ -63,13 +66,19 @@ func (s *stream) close(mayReconnect bool) {
 
 // run serves requests and view changes until ctx is done or the client breaks a limit.
 func (s *stream) run(ctx context.Context, requests <-chan *request) error {
-	var retry <-chan time.Time
+	var retry, rebind <-chan time.Time
 	for {
 		select {
 		case r := <-requests:
 			if err := s.handle(r); err != nil {
 				return err
 			}
+			if r.kind == lds && r.nack != "" && s.watches[lds].wildcard && rebind == nil {
+				rebind = time.After(rebindInterval)
+			}
+		case <-rebind:
+			rebind = nil
+			s.watches[lds].resendRejected()
 		case <-s.client.Changed():
 		case <-retry:
 			retry = nil

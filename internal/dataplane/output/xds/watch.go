@@ -75,8 +75,9 @@ type watch struct {
 // delivery is the state of the last version of a resource that was sent.
 type delivery struct {
 	*resource
-	nonce nonce // zero once the client has answered
-	nack  string
+	nonce  nonce // zero once the client has answered
+	nack   string
+	resend bool // send it again although it is unchanged
 }
 
 // update applies the subscription changes in r, and reports whether there were any. parse validates a
@@ -137,14 +138,15 @@ func (w *watch) recordAnswer(r *request) {
 }
 
 // next returns the response that brings the client up to date and records it as sent, or returns nil.
-// It removes resources only if remove is set. A rejected resource is not sent again until it changes.
+// It removes resources only if remove is set. A rejected resource is not sent again until it changes,
+// or until resendRejected is called.
 func (w *watch) next(nonce nonce, remove bool) *response {
 	if !w.requested || w.awaited != 0 {
 		return nil
 	}
 	r := &response{kind: w.kind, nonce: nonce, resources: map[string]*resource{}}
 	for name, x := range w.desired {
-		if d := w.sent[name]; x != nil && (d == nil || d.version != x.version) {
+		if d := w.sent[name]; x != nil && (d == nil || d.version != x.version || d.resend) {
 			r.resources[name], r.changed = x, append(r.changed, name)
 		}
 	}
@@ -168,10 +170,21 @@ func (w *watch) next(nonce nonce, remove bool) *response {
 		}
 	}
 	for name, x := range r.resources {
-		w.sent[name] = &delivery{resource: x, nonce: nonce}
+		d := &delivery{resource: x, nonce: nonce}
+		if old := w.sent[name]; old != nil && old.version == x.version {
+			d.nack = old.nack // until the client answers again
+		}
+		w.sent[name] = d
 	}
 	w.awaited, w.answered = nonce, true
 	return r
+}
+
+// resendRejected makes the next response include the resources that the client rejected.
+func (w *watch) resendRejected() {
+	for _, d := range w.sent {
+		d.resend = d.nack != ""
+	}
 }
 
 // accepted reports whether the client has acknowledged the desired version of a resource.
