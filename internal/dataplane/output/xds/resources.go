@@ -95,7 +95,8 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
 		ConnectTimeout:       durationpb.New(2 * time.Second),
 		// The view already includes the fraction guard's decisions, so Envoy's panic mode is disabled.
-		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{HealthyPanicThreshold: &typev3.Percent{}},
+		// By default, Envoy also applies changes in health and weight up to 1 s after it acknowledges them.
+		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{HealthyPanicThreshold: &typev3.Percent{}, UpdateMergeWindow: durationpb.New(0)},
 		// The times and the cap are those of package resolver.
 		OutlierDetection: &clusterv3.OutlierDetection{
 			Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),

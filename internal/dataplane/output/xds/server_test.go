@@ -46,6 +46,9 @@ func TestUpdates_AddBeforeUseAndRemoveLast(t *testing.T) {
 		x := startEnvoy(c, delta, t.TempDir())
 		c.publish("a", plain, endpoint(2), endpoint(3))
 		x.expect("EDS a")
+		if w := x.cluster("a").GetCommonLbConfig().GetUpdateMergeWindow(); w == nil || w.AsDuration() != 0 {
+			t.Error("Envoy may apply an update later than it acknowledges it")
+		}
 
 		c.publish("a", tagged, endpoint(2), endpoint(3))
 		x.expect("CDS canary---a", "EDS canary---a", "RDS "+listenerName)
