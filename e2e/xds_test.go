@@ -192,6 +192,44 @@ func TestXDS_ZonesAndTags(t *testing.T) {
 	finish()
 }
 
+// A client uses other zones as soon as its own instances stop accepting connections.
+func TestXDS_ZoneFailoverNeedsNoControlPlane(t *testing.T) {
+	t.Parallel()
+	c := newXDSCluster(t, "--zones", "a,b")
+	c.deployServices("4")
+	clients := c.startClients(clientKinds, "--zone", "b")
+	var pids []int
+	for _, x := range clients {
+		x.route.waitUses(t, c.publishedShares(x.service, func(e *pb.ResolvedEndpoint) bool { return e.GetZone() == "b" }))
+	}
+	for _, service := range xdsServices {
+		for _, i := range c.status(service).Instances {
+			if i.Zone == "b" {
+				pids = append(pids, i.Pid)
+			}
+		}
+	}
+	c.server.kill()
+	for _, pid := range pids {
+		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the instance is dead", func() bool { return !alive(pid) })
+	}
+	forEach(t, clients, func(t *testing.T, x *xdsClient) {
+		failed := 0
+		for range 300 {
+			if code, _ := x.route.send(http.MethodGet); code != http.StatusOK {
+				failed++
+			}
+		}
+		// Envoy retries. gRPC can fail one call on each connection that it has not yet seen close.
+		if failed > 2 || failed > 0 && x.envoyProtocol != "" {
+			t.Errorf("%d of 300 requests failed", failed)
+		}
+	})
+}
+
 func TestXDS_EnvoyCarriesEachProtocol(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []clientKind{envoyDelta, envoySotW} {
@@ -228,6 +266,30 @@ func TestXDS_EnvoyCarriesEachProtocol(t *testing.T) {
 			c.waitCurrent("rpc", 1)
 		})
 	}
+}
+
+func TestXDS_EnvoyListensOnceItsPortIsFree(t *testing.T) {
+	t.Parallel()
+	c := newXDSCluster(t)
+	c.must("deploy", "web", "--", testapp)
+	previous := c.startClients([]clientKind{envoyDelta, envoySotW})
+	for _, x := range previous {
+		c.runClient(x.clientKind, x.route.address, x.config)
+	}
+	waitNACKs := func(n int) {
+		eventually(t, fmt.Sprintf("%d clients report a NACK", n), func() bool {
+			all := query[pb.ListSubscribersResponse](c.fixture, "clients", "list", "web").GetSubscribers()
+			return len(slices.DeleteFunc(all, func(s *pb.SubscriberStatus) bool { return s.GetNackReason() == "" })) == n
+		})
+	}
+	waitNACKs(2)
+	for _, x := range previous {
+		x.kill()
+	}
+	for _, x := range previous {
+		x.route.waitFor(t, http.StatusOK, rev1("web"))
+	}
+	waitNACKs(0)
 }
 
 func TestXDS_FollowsServiceLifecycle(t *testing.T) {
@@ -461,6 +523,9 @@ func TestXDS_RelayRequiresCertificate(t *testing.T) {
 	for _, x := range clients {
 		x.waitError(t, x.service, http.StatusForbidden, codes.PermissionDenied)
 	}
+
+	c.must("identity", "revoke", "caller/batch")
+	eventually(t, "the revoked clients are disconnected", func() bool { return metricOf(relay, "fairlead_xds_streams") == 0 })
 }
 
 func TestXDS_OtherGRPCClients(t *testing.T) {
