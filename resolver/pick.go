@@ -184,7 +184,7 @@ func (f *pickFilter) matches(m *lbEndpoint) bool {
 // call [Pick.Done] when the request finishes. Errors are of type [*PickError].
 //
 // Pick never waits for the control plane. It does not lock or allocate, except that a service's first
-// pick after Open may have to decode the persisted view.
+// pick builds its load-balancing table, and may have to decode the persisted view.
 func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	p := (*r.balancers.Load())[service]
 	if p == nil {

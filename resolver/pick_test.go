@@ -18,13 +18,18 @@ type fixture struct {
 }
 
 func newFixture(zone string, endpoints ...view.Endpoint) *fixture {
+	r := newFixtureWithoutView(zone)
+	r.set(endpoints...)
+	return r
+}
+
+func newFixtureWithoutView(zone string) *fixture {
 	r := &fixture{Resolver: &Resolver{rebuild: make(chan struct{}, 1)}}
 	cfg := Config{Zone: zone}
 	cfg.Ejection.setDefaults()
 	cfg.Retry.setDefaults()
 	p := newServiceBalancer("a", &cfg, &r.requests, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
 	r.balancers.Store(&map[string]*serviceBalancer{"a": p})
-	r.set(endpoints...)
 	return r
 }
 
@@ -41,6 +46,7 @@ func (r *fixture) publish(v view.Service) {
 		return 1
 	})
 	r.balancer().setView(&v)
+	r.balancer().loadTable() // some tests use the endpoints without picking
 }
 
 // tick advances the clock by one second and does the work of runMaintenance.
@@ -246,6 +252,20 @@ func TestPick_CountsNoEndpointAsUnroutable(t *testing.T) {
 		if _, _, n := r.requests.totals(); !errors.Is(err, ErrNoEndpoint) || n != 1 {
 			t.Errorf("%s: error %v and %d unroutable calls, want ErrNoEndpoint and 1", name, err, n)
 		}
+	}
+}
+
+func TestPick_BuildsTableOnFirstUse(t *testing.T) {
+	r := newFixtureWithoutView("")
+	for _, id := range []string{"old", "new"} {
+		r.applyView(&view.Service{Name: "a", Endpoints: []view.Endpoint{{ID: id, Weight: view.FullWeight}}})
+	}
+	r.tick()
+	if s := r.balancer().status(ViewStatus{}); s.Endpoints != 1 || !r.hasView("a") || r.balancer().table.Load() != nil {
+		t.Fatalf("before the first pick: status %+v, table %v; want one endpoint and no table", s, r.balancer().table.Load())
+	}
+	if p, err := r.Pick("a"); p.ID() != "new" {
+		t.Errorf("picked %q, %v; want new", p.ID(), err)
 	}
 }
 

@@ -44,16 +44,11 @@ func (r *Resolver) Resolve(service string) (Resolution, error) {
 	var status viewclient.ViewStatus
 	status, out.Age, out.Connected = r.viewClient.ServiceStatus(service)
 	out.RejectReason, out.LimitExceeded = status.RejectReason, status.LimitExceeded
-	t := p.currentTable()
-	switch {
-	case t == nil:
+	switch out.View, out.Fallback = p.current(); {
+	case out.View != nil:
+		out.Source, out.NackReason, out.DegradedZones = status.Source, status.NackReason, degradedZones(out.View)
+	case out.Fallback == nil:
 		return Resolution{}, p.errs.noView
-	case t.fallback:
-		for _, m := range t.endpoints {
-			out.Fallback = append(out.Fallback, m.Address)
-		}
-	default:
-		out.View, out.Source, out.NackReason, out.DegradedZones = t.view, status.Source, status.NackReason, degradedZones(t.view)
 	}
 	return out, nil
 }
@@ -143,11 +138,10 @@ func (r *Resolver) Status() Status {
 
 func (sb *serviceBalancer) status(v ViewStatus) ServiceStatus {
 	s := ServiceStatus{ViewStatus: v, Ejected: sb.ejectedEndpoints(), Ejections: sb.ejections.Load()}
-	if t := sb.currentTable(); t != nil {
-		s.Endpoints, s.Fallback = len(t.endpoints), t.fallback
-		if !t.fallback {
-			s.DegradedZones = degradedZones(t.view)
-		}
+	if current, fallback := sb.current(); current != nil {
+		s.Endpoints, s.DegradedZones = current.InRotation(), degradedZones(current)
+	} else {
+		s.Endpoints, s.Fallback = len(fallback), fallback != nil
 	}
 	return s
 }

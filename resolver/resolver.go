@@ -179,7 +179,7 @@ func (r *Resolver) newBalancer(service string) *serviceBalancer {
 		r.viewClient.Panics.Catch("loading "+service, func() { p.setInitialView(r.viewClient.View(service)) })
 	}
 	if p.needsLoad.Store(true); p.table.Load() != nil { // a persisted view takes precedence over the fallback
-		p.loadTable()
+		p.loadView()
 	}
 	return p
 }
@@ -218,8 +218,8 @@ func (r *Resolver) hasView(service string) bool {
 	if p == nil {
 		return false
 	}
-	t := p.currentTable()
-	return t != nil && !t.fallback
+	v, _ := p.current()
+	return v != nil
 }
 
 // awaitInitialViews waits up to InitialFetchTimeout for services with no cached view or fallback.

@@ -23,11 +23,12 @@ type serviceBalancer struct {
 	emit           func(Event)
 	requests       *requestCounters // shared by all services
 
-	table     atomic.Pointer[pickTable] // nil without a view or fallback; see loadTable
-	needsLoad atomic.Bool               // a persisted view has not been loaded yet
-	load      func()                    // passes the persisted view to setInitialView; nil if there is none
-	ejections atomic.Uint64
-	dirty     atomic.Bool // endpoints were ejected since the table was built
+	table      atomic.Pointer[pickTable] // nil until the first pick, unless there is a fallback; see loadTable
+	needsTable atomic.Bool               // there is a view, but no table has been built for it
+	needsLoad  atomic.Bool               // a persisted view has not been loaded yet
+	load       func()                    // passes the persisted view to setInitialView; nil if there is none
+	ejections  atomic.Uint64
+	dirty      atomic.Bool // endpoints were ejected since the table was built
 
 	mu           sync.Mutex
 	view         *view.Service
@@ -49,9 +50,7 @@ func newServiceBalancer(service string, cfg *Config, requests *requestCounters, 
 				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true}, &endpointStats{}, view.FullWeight, view.FullWeight,
 			})
 		}
-		t := newPickTable(nil, p.endpoints, "")
-		t.fallback = true
-		p.table.Store(t)
+		p.table.Store(newPickTable(nil, p.endpoints, ""))
 	}
 	return p
 }
@@ -67,16 +66,38 @@ func (sb *serviceBalancer) setView(v *view.Service) {
 }
 
 func (sb *serviceBalancer) setViewLocked(v *view.Service) {
-	sb.view, sb.endpoints = v, sb.buildEndpointsLocked(v)
-	sb.table.Store(newPickTable(v, sb.endpoints, sb.zone))
+	// Tables and statistics take more memory than the view, and an agent picks from few of its services.
+	if sb.view = v; sb.table.Load() == nil {
+		sb.needsTable.Store(true)
+	} else {
+		sb.buildTableLocked()
+	}
 	sb.needsLoad.Store(false)
 }
 
-// loadTable returns the load-balancing table, first loading the view cached on disk if needed.
-func (sb *serviceBalancer) loadTable() *pickTable {
+func (sb *serviceBalancer) buildTableLocked() {
+	sb.endpoints = sb.buildEndpointsLocked(sb.view)
+	sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone))
+	sb.needsTable.Store(false)
+}
+
+// loadView loads the view cached on disk, if that is still needed.
+func (sb *serviceBalancer) loadView() {
 	if sb.needsLoad.Load() {
 		sb.load()
 		sb.needsLoad.Store(false)
+	}
+}
+
+// loadTable returns the load-balancing table, building it on first use. It returns nil if the endpoints
+// are not yet known.
+func (sb *serviceBalancer) loadTable() *pickTable {
+	if sb.loadView(); sb.needsTable.Load() {
+		sb.mu.Lock()
+		defer sb.mu.Unlock()
+		if sb.needsTable.Load() {
+			sb.buildTableLocked()
+		}
 	}
 	return sb.table.Load()
 }
@@ -90,12 +111,17 @@ func (sb *serviceBalancer) setInitialView(v *view.Service) {
 	}
 }
 
-// currentTable returns the load-balancing table, or nil if the endpoints are not yet known.
-func (sb *serviceBalancer) currentTable() *pickTable {
-	if t := sb.table.Load(); t != nil {
-		return t
+// current returns the view or, if there is none, the fallback addresses. It does not build a table.
+func (sb *serviceBalancer) current() (v *view.Service, fallback []string) {
+	sb.loadView()
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	if sb.view == nil {
+		for _, m := range sb.endpoints {
+			fallback = append(fallback, m.Address)
+		}
 	}
-	return sb.loadTable()
+	return sb.view, fallback
 }
 
 // buildEndpointsLocked returns v's endpoints in rotation, each with its existing request statistics.
@@ -199,13 +225,9 @@ func (sb *serviceBalancer) rebuildIfDirty() {
 
 // rebuildPickTableLocked recomputes the load-balancing table to reflect the current ejections.
 func (sb *serviceBalancer) rebuildPickTableLocked() {
-	old := sb.table.Load()
-	if old == nil {
-		return
+	if sb.table.Load() != nil {
+		sb.table.Store(newPickTable(sb.view, sb.endpoints, sb.zone))
 	}
-	t := newPickTable(sb.view, sb.endpoints, sb.zone)
-	t.fallback = old.fallback
-	sb.table.Store(t)
 }
 
 // degradedZones returns the zones in which the fraction guard is ignoring health, sorted by name.

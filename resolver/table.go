@@ -13,8 +13,7 @@ import (
 // pickTable is an immutable load-balancing table from which one service's endpoints are picked. It
 // prefers the caller's zone, and spills over to other zones if that zone has too little capacity.
 type pickTable struct {
-	view        *view.Service
-	fallback    bool // built from Config.Fallback
+	view        *view.Service // nil if built from Config.Fallback
 	endpoints   []*lbEndpoint
 	local       aliasTable // the caller's zone, or all zones if there is no preference
 	spillover   aliasTable // zones with surplus weight
