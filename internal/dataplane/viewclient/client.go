@@ -119,9 +119,9 @@ type serviceState struct {
 	persisted     *viewcache.Entry
 	applied       *viewcache.Entry // processed by all consumers
 	acked         *viewcache.Entry // acknowledged on the current stream
-	fromDisk      *viewcache.Entry
-	rejectReason  string // set if the server rejected the subscription
-	limitExceeded bool   // the rejection was caused by a capacity limit
+	fromDisk      bool             // current was read from disk
+	rejectReason  string           // set if the server rejected the subscription
+	limitExceeded bool             // the rejection was caused by a capacity limit
 }
 
 // Open loads the cache without connecting. Checksums are verified immediately, and views are decoded
@@ -395,7 +395,7 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 		c.recordWarningLocked("service " + change.Service + ": " + text)
 		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
-	x.current, x.rejectReason, x.limitExceeded = next, "", false
+	x.current, x.fromDisk, x.rejectReason, x.limitExceeded = next, false, "", false
 	return next.Received(), nil
 }
 

@@ -119,7 +119,7 @@ func (c *Client) decodeLocked(service string, x *serviceState) {
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
-	x.persisted, x.fromDisk = x.current, x.current
+	x.persisted, x.fromDisk = x.current, true
 }
 
 // persist writes all pending changes and reports whether it succeeded.

@@ -376,7 +376,7 @@ func (c *Client) takeSubscriptionEdits(activeServices map[string]bool) *pb.Subsc
 		c.decodeLocked(service, x)
 		// The server counts this version as acknowledged. If a consumer is behind, name its version
 		// instead, without a digest so that the server sends a full view.
-		if t := x.current.Received(); t != nil && (x.current == x.applied || x.current == x.fromDisk) {
+		if t := x.current.Received(); t != nil && (x.current == x.applied || x.fromDisk) {
 			sub.Cached = wire.SnapshotRefProto(t.Version, viewdiff.DigestOf(t).String())
 		} else if t := x.applied.Received(); t != nil {
 			sub.Cached = wire.SnapshotRefProto(t.Version, "")

@@ -81,7 +81,7 @@ func (s *serviceState) status(service string) ViewStatus {
 	}
 	if t := s.current.Received(); t != nil {
 		v.Version, v.Source = t.Version, cachefile.SourceStream
-		if s.current == s.fromDisk {
+		if s.fromDisk {
 			v.Source = cachefile.SourceDisk
 		}
 	}
