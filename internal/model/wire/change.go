@@ -47,7 +47,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		Service: p.Service, Epoch: e, Digest: viewdiff.DigestFromBytes([16]byte(p.Digest)),
 		To:      view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.Counter},
 		Deleted: p.Deleted, Empty: p.Empty, Shed: p.Shed, Kind: viewdiff.ChangeKind(p.Kind),
-		Put: mapSlice(p.Put, decodeEndpoint), Removed: mapSlice(p.Removed, decodeRemoval),
+		Put: decodeEndpoints(p.Put), Removed: mapSlice(p.Removed, decodeRemoval),
 		Zones: mapSlice(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
 	}
 	if p.BaseCounter != 0 {
@@ -69,6 +69,23 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
 		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason),
+	})
+}
+
+// decodeEndpoints shares the strings that endpoints have in common, because clients keep them in memory.
+func decodeEndpoints(list []*pb.Endpoint) []view.Endpoint {
+	seen := map[string]string{}
+	share := func(s string) string {
+		if first, ok := seen[s]; ok {
+			return first
+		}
+		seen[s] = s
+		return s
+	}
+	return mapSlice(list, func(p *pb.Endpoint) view.Endpoint {
+		e := decodeEndpoint(p)
+		e.Revision, e.Region, e.Zone = share(e.Revision), share(e.Region), share(e.Zone)
+		return e
 	})
 }
 
