@@ -11,6 +11,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
@@ -34,10 +35,11 @@ const (
 //
 // Envoy follows the endpoints' weights. gRPC follows only those of localities, so each locality holds
 // endpoints of equal weight. They also have the same revision, because gRPC reports load by locality.
+//
+// The result is only for encoding: its LbEndpoints fields are already encoded; see appendEndpoint.
 func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3.ClusterLoadAssignment, omitted int) {
 	b := assignmentBuilder{
-		localities: map[localityKey]*endpointv3.LocalityLbEndpoints{}, listed: map[netip.AddrPort]bool{},
-		metadata: map[view.Verdict]*corev3.Metadata{},
+		localities: map[localityKey]*endpointv3.LocalityLbEndpoints{}, states: map[endpointState][]byte{},
 		out: &endpointv3.ClusterLoadAssignment{
 			ClusterName: t.String(),
 			Policy:      &endpointv3.ClusterLoadAssignment_Policy{OverprovisioningFactor: wrapperspb.UInt32(overprovisioning)},
@@ -46,6 +48,7 @@ func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3
 	if v == nil {
 		return b.out, 0
 	}
+	b.listed = make(map[netip.AddrPort]bool, len(v.Endpoints))
 	all := balance.Targets(v, t.tag, clientZone)
 	usable := slices.DeleteFunc(slices.Clone(all), func(x balance.Target) bool { return !socketAddress(x.Endpoint).IsValid() })
 	priority := uint32(0) // gRPC rejects gaps between priorities
@@ -80,7 +83,22 @@ type assignmentBuilder struct {
 	out        *endpointv3.ClusterLoadAssignment
 	localities map[localityKey]*endpointv3.LocalityLbEndpoints
 	listed     map[netip.AddrPort]bool
-	metadata   map[view.Verdict]*corev3.Metadata
+	states     map[endpointState][]byte // encoded
+}
+
+// endpointState holds the fields of an LbEndpoint other than its address. Many endpoints share them.
+type endpointState struct {
+	health  corev3.HealthStatus
+	weight  uint32
+	verdict view.Verdict
+}
+
+func (s endpointState) encode() []byte {
+	fields := map[string]*structpb.Value{"verdict": structpb.NewStringValue(string(s.verdict))}
+	return pack(&endpointv3.LbEndpoint{
+		HealthStatus: s.health, LoadBalancingWeight: wrapperspb.UInt32(s.weight),
+		Metadata: &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{bootstrap.MetadataKey: {Fields: fields}}},
+	}).GetValue()
 }
 
 type localityKey struct {
@@ -116,15 +134,29 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 		}
 		b.localities[key], b.out.Endpoints = l, append(b.out.Endpoints, l)
 	}
-	if b.metadata[e.Verdict] == nil {
-		fields := map[string]*structpb.Value{"verdict": structpb.NewStringValue(string(e.Verdict))}
-		b.metadata[e.Verdict] = &corev3.Metadata{FilterMetadata: map[string]*structpb.Struct{bootstrap.MetadataKey: {Fields: fields}}}
+	state := endpointState{health, weight, e.Verdict}
+	if b.states[state] == nil {
+		b.states[state] = state.encode()
 	}
 	l.LoadBalancingWeight.Value += weight
-	l.LbEndpoints = append(l.LbEndpoints, &endpointv3.LbEndpoint{
-		HostIdentifier: &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: addressProto(address)}},
-		HealthStatus:   health, LoadBalancingWeight: wrapperspb.UInt32(weight), Metadata: b.metadata[e.Verdict],
-	})
+	m := l.ProtoReflect()
+	m.SetUnknown(appendEndpoint(m.GetUnknown(), address, b.states[state]))
+}
+
+// appendEndpoint appends an element of LocalityLbEndpoints.lb_endpoints in the wire format. Every change
+// encodes the whole list again, and the generated types would need nine allocations for each endpoint.
+func appendEndpoint(out []byte, address netip.AddrPort, state []byte) []byte {
+	field := func(b []byte, n protowire.Number, value []byte) []byte {
+		return protowire.AppendBytes(protowire.AppendTag(b, n, protowire.BytesType), value)
+	}
+	var x, y [128]byte                                   // each message is built in one buffer from the message in the other
+	m := field(x[:0], 2, address.Addr().AppendTo(y[:0])) // SocketAddress.address
+	m = protowire.AppendTag(m, 3, protowire.VarintType)  // SocketAddress.port_value
+	m = protowire.AppendVarint(m, uint64(address.Port()))
+	m = field(y[:0], 1, m) // Address.socket_address
+	m = field(x[:0], 1, m) // Endpoint.address
+	m = field(y[:0], 1, m) // LbEndpoint.endpoint
+	return field(out, 2, append(m, state...))
 }
 
 // revisionOf returns the revision whose endpoints are in a locality.

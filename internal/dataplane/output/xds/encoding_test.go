@@ -1,0 +1,28 @@
+package xds
+
+import (
+	"net/netip"
+	"testing"
+
+	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	"google.golang.org/protobuf/proto"
+)
+
+func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
+	state := endpointState{corev3.HealthStatus_HEALTHY, maxWeight, "eligible"}.encode()
+	var encoded []byte
+	var got, want endpointv3.LocalityLbEndpoints
+	for _, text := range []string{"10.0.0.1:80", "[::1]:1", "[2001:db8:1111:2222:3333:4444:5555:6666]:65535"} {
+		address, e := netip.MustParseAddrPort(text), new(endpointv3.LbEndpoint)
+		if err := proto.Unmarshal(state, e); err != nil {
+			t.Fatal(err)
+		}
+		e.HostIdentifier = &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: addressProto(address)}}
+		want.LbEndpoints = append(want.LbEndpoints, e)
+		encoded = appendEndpoint(encoded, address, state)
+	}
+	if err := proto.Unmarshal(encoded, &got); err != nil || !proto.Equal(&got, &want) {
+		t.Errorf("got %v, %v; want %v", &got, err, &want)
+	}
+}
