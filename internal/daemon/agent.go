@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -173,7 +174,8 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 		return "", nil, err
 	}
 	a.keys = keys
-	connected := func() bool { return a.resolver.Status().Connected }
+	// This is called every second, and Resolver.Status would visit every endpoint.
+	connected := func() bool { return viewclient.ResolverInternals(a.resolver).Client.Connected() }
 	join := joinConfig(identity.Agent, a.opts.Join)
 	if a.localJoin != nil {
 		join = a.localJoin.config
@@ -256,6 +258,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err != nil {
 		return err
 	}
+	setGCPercent(agentGCPercent)
 	// Validate the options before creating anything.
 	if o.Name == "" && o.IdentityDir != "" {
 		f, err := credential.Open(o.IdentityDir)

@@ -82,9 +82,7 @@ func newProcess(p options.Process) (*process, error) {
 	if err := dataformat.CheckDataDir(p.Data); err != nil {
 		return nil, dataDirError(p.Data, err)
 	}
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
-	}
+	setGCPercent(gcPercent)
 	// A closed output pipe must not kill the process and orphan its instances. Catch SIGPIPE instead of
 	// ignoring it, because instances would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
@@ -173,6 +171,17 @@ func setCloseOnExec() error {
 // gcPercent is the default GOGC value. It trades memory for tail latency: at Go's default of 100,
 // garbage collection dominates a busy gateway's slowest requests (see bench/RESULTS.md).
 const gcPercent = 400
+
+// agentGCPercent is the default GOGC value of an agent, which runs on every machine and proxies no
+// requests.
+const agentGCPercent = 25
+
+// setGCPercent sets the garbage collector's target, unless GOGC does.
+func setGCPercent(percent int) {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(percent)
+	}
+}
 
 func releaseStartupMemory() { debug.FreeOSMemory() }
 
