@@ -43,6 +43,8 @@ var benchmarks = []benchmark{
 	{"coldstart", "resolver startup from persisted views", benchResolverColdStart},
 	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
+	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
+	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
 	{"commits", "store commit throughput", benchStoreCommits},
 }
 
