@@ -6,6 +6,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -24,5 +25,20 @@ func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
 	}
 	if err := proto.Unmarshal(encoded, &got); err != nil || !proto.Equal(&got, &want) {
 		t.Errorf("got %v, %v; want %v", &got, err, &want)
+	}
+}
+
+func TestActiveClusters_SkipsIdleAndTruncatedClusters(t *testing.T) {
+	active := &endpointv3.ClusterStats{ClusterName: "a", UpstreamLocalityStats: []*endpointv3.UpstreamLocalityStats{{TotalErrorRequests: 1}, {}}}
+	request := pack(&loadstatsv3.LoadStatsRequest{
+		Node: &corev3.Node{Cluster: "c"}, ClusterStats: []*endpointv3.ClusterStats{{ClusterName: "idle"}, active},
+	}).GetValue()
+	if got := activeClusters(request); len(got) != 1 || !proto.Equal(got[0], active) {
+		t.Errorf("got %v, want only %v", got, active)
+	}
+	for n := range request {
+		if got := activeClusters(request[:n]); got != nil {
+			t.Errorf("the first %d bytes: got %v, want none", n, got)
+		}
 	}
 }

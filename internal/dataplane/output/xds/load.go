@@ -3,6 +3,7 @@ package xds
 import (
 	"errors"
 	"io"
+	"iter"
 	"net/netip"
 	"slices"
 	"time"
@@ -11,7 +12,10 @@ import (
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
 	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
 	"golang.org/x/time/rate"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/downstream"
 	"github.com/fairlead-platform/fairlead/view"
@@ -39,9 +43,9 @@ func (s *Server) StreamLoadStats(st loadstatsv3.LoadReportingService_StreamLoadS
 	})
 	limiter := rate.NewLimiter(2*rate.Every(reportInterval), 4)
 	for err == nil {
-		var m *loadstatsv3.LoadStatsRequest
-		if m, err = st.Recv(); err == nil {
-			s.report(n, m.GetClusterStats())
+		var m emptypb.Empty // keeps the fields of the LoadStatsRequest in encoded form
+		if err = st.RecvMsg(&m); err == nil {
+			s.report(n, activeClusters(m.ProtoReflect().GetUnknown()))
 			err = limiter.Wait(st.Context())
 		}
 	}
@@ -51,10 +55,45 @@ func (s *Server) StreamLoadStats(st loadstatsv3.LoadReportingService_StreamLoadS
 	return err
 }
 
+// activeClusters decodes the well-formed clusters that have request counts in an encoded
+// LoadStatsRequest. Envoy also sends its node and every idle cluster each second, and decoding those
+// would be the largest cost of an idle agent.
+func activeClusters(request []byte) (clusters []*endpointv3.ClusterStats) {
+	const clusterStatsField, localityStatsField = 2, 2
+	for cluster := range messageFields(request, clusterStatsField) {
+		for range messageFields(cluster, localityStatsField) {
+			if c := new(endpointv3.ClusterStats); proto.Unmarshal(cluster, c) == nil {
+				clusters = append(clusters, c)
+			}
+			break
+		}
+	}
+	return clusters
+}
+
+// messageFields yields each value of a message-typed field in the encoded message m, up to any error.
+func messageFields(m []byte, field protowire.Number) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for rest := m; ; {
+			number, kind, size := protowire.ConsumeField(rest)
+			if size < 0 {
+				return
+			}
+			if number == field && kind == protowire.BytesType {
+				_, _, tagSize := protowire.ConsumeTag(rest)
+				if value, _ := protowire.ConsumeBytes(rest[tagSize:]); !yield(value) {
+					return
+				}
+			}
+			rest = rest[size:]
+		}
+	}
+}
+
 func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 	var loads []downstream.Load
 	for _, c := range clusters[:min(len(clusters), maxNames)] {
-		if len(c.GetUpstreamLocalityStats()) == 0 || c.GetLoadReportInterval().AsDuration() > maxReportAge {
+		if c.GetLoadReportInterval().AsDuration() > maxReportAge {
 			continue
 		}
 		if t, ok := parseTarget(c.GetClusterName()); ok {
