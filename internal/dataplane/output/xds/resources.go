@@ -93,8 +93,10 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 		ClusterDiscoveryType: &clusterv3.Cluster_Type{Type: clusterv3.Cluster_EDS},
 		EdsClusterConfig:     &clusterv3.Cluster_EdsClusterConfig{EdsConfig: adsSource()},
 		ConnectTimeout:       durationpb.New(2 * time.Second),
-		// The view already includes the fraction guard's decisions, so Envoy's panic mode is disabled.
-		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{HealthyPanicThreshold: &typev3.Percent{}},
+		CommonLbConfig: &clusterv3.Cluster_CommonLbConfig{
+			HealthyPanicThreshold: &typev3.Percent{}, // disabled, because the view has been through the fraction guard
+			UpdateMergeWindow:     durationpb.New(0), // otherwise new weights apply up to a second after the ACK
+		},
 		// The times and the cap are those of package resolver.
 		OutlierDetection: &clusterv3.OutlierDetection{
 			Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),
