@@ -338,6 +338,7 @@ func TestXDS_EnvoyOutcomesEjectInstance(t *testing.T) {
 	c := newXDSCluster(t)
 	c.must("deploy", "web", "--instances", "3", "--", testapp)
 	c.setPolicy("web", "ramp: {seconds: 0}")
+	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "recoveryPeriod: 600")) // outlasts the test
 	envoys := []clientKind{envoyDelta, envoySotW}
 	anonymous, shop := c.startClients(envoys), c.startClients(envoys, "--workload", "shop")
 	cart := c.startClients(envoys[:1], "--workload", "cart")[0]
