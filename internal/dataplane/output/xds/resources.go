@@ -176,7 +176,8 @@ func (l proxyListener) http() *listenerv3.Listener {
 	m := connectionManager(l.name())
 	m.StripPortMode = &hcmv3.HttpConnectionManager_StripAnyHostPort{StripAnyHostPort: true}
 	m.StripTrailingHostDot = true
-	m.StreamIdleTimeout = durationpb.New(0) // streams may be idle indefinitely, as at the gateway
+	m.HttpProtocolOptions = &corev3.Http1ProtocolOptions{AcceptHttp_10: true, DefaultHostForHttp_10: "localhost"} // nginx's default
+	m.StreamIdleTimeout = durationpb.New(0)                                                                       // streams may be idle indefinitely, as at the gateway
 	m.UpgradeConfigs = []*hcmv3.HttpConnectionManager_UpgradeConfig{{UpgradeType: "websocket"}}
 	return l.withFilter("envoy.filters.network.http_connection_manager", m)
 }
