@@ -359,3 +359,36 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 		}
 	})
 }
+
+// Clients keep their last endpoints unless an empty view is marked as intended.
+func TestIntendedRemoval_EmptiesClientViews(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "a.example:443"})
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(time.Second)
+		id, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.1:80", Registrant: ann})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 8 {
+			time.Sleep(time.Second)
+			if err := l.Renew(ann, id, fleet.SelfReport{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if l.View("pay").InRotation() != 1 || l.View("lamp").InRotation() != 1 {
+			t.Fatalf("got views %+v and %+v, want one endpoint each", l.View("pay"), l.View("lamp"))
+		}
+		r.declareStatic("pay")
+		if err := l.Deregister(ann, id); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2500 * time.Millisecond)
+		for _, name := range []string{"pay", "lamp"} {
+			if v := l.View(name); v == nil || !v.Empty {
+				t.Errorf("view of %s = %+v, want one marked as empty", name, v)
+			}
+		}
+	})
+}

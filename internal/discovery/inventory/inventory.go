@@ -28,8 +28,6 @@ const (
 // Deployments is the controller state needed to track the instances that Fairlead deploys.
 type Deployments interface {
 	HasService(service string) bool
-	// IsExposed reports whether an operator has exposed the service through gateways.
-	IsExposed(service string) bool
 	StoppingSlots(service string) (slots []string)
 	IsHostExcluded(host string) bool // whether the host is revoked or retired
 }

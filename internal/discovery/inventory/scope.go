@@ -117,9 +117,11 @@ func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 	for _, x := range append(result.Changed, result.Gone...) {
 		inv.put(x)
 	}
+	// An intended removal may empty the view. Clients would otherwise keep its last endpoints, and send
+	// traffic to addresses that were given up.
 	for _, x := range result.Gone {
 		if !sc.deployed && (x.Terminating || sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)) {
-			inv.confirmIfExposed(x.Service)
+			inv.cfg.Eval.ConfirmRemoval(x.Service)
 		}
 	}
 	for _, x := range result.Unconfirmed {
@@ -134,14 +136,6 @@ func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 	// A remaining difference, such as an unconfirmed removal, can resolve without a new listing.
 	if len(inv.diffAgainstRegistry(sc)) == 0 {
 		sc.cachedSummary = inv.summarize(sc)
-	}
-}
-
-// confirmIfExposed lets an intended removal empty the view of an exposed service. Gateways would
-// otherwise keep its last endpoints, and send public traffic to addresses that were given up.
-func (inv *Inventory) confirmIfExposed(service string) {
-	if inv.cfg.Deployments.IsExposed(service) {
-		inv.cfg.Eval.ConfirmRemoval(service)
 	}
 }
 

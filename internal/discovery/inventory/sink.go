@@ -89,10 +89,8 @@ func (s *sourceSink) Update(e source.Event) {
 		return
 	}
 	s.inv.put(s.inv.toRegistryInstance(id, s.traits.Deployed, e.Instance))
-	if e.Verified {
+	if e.Verified || e.Terminating && !s.traits.Deployed {
 		s.inv.cfg.Eval.ConfirmRemoval(e.Service)
-	} else if e.Terminating && !s.traits.Deployed {
-		s.inv.confirmIfExposed(e.Service)
 	}
 }
 

@@ -149,7 +149,6 @@ func (noDeployments) ViewAttributes(_ string, a view.Attributes, _ routing.Gatew
 	return a
 }
 
-func (noDeployments) IsExposed(string) bool         { return false }
 func (noDeployments) HasService(string) bool        { return false }
 func (noDeployments) StoppingSlots(string) []string { return nil }
 func (noDeployments) IsHostExcluded(string) bool    { return false }
