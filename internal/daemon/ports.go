@@ -33,6 +33,9 @@ func listenError(flag, address string, err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return errcode.New(errcode.Invalid, "stop the process using the port, or "+hint, "cannot listen on %s (%s): address already in use", address, flag)
 	}
+	if _, malformed := errors.AsType[*net.AddrError](err); malformed {
+		hint = "use HOST:PORT, such as 127.0.0.1:9000"
+	}
 	return errcode.New(errcode.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
 }
 

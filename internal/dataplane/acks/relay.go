@@ -183,9 +183,13 @@ func (s *Subscription) disconnectRelayClients(sessions *sessionSet, uptime time.
 // to stay well below gRPC's size limit.
 const maxConnectionEvents = 50_000
 
+// HasNewSubscribers reports whether a client has subscribed since the last call to TakeReports.
+func (t *Tracker) HasNewSubscribers() bool { return t.joined.Load() }
+
 // TakeReports returns the per-service subscriber reports that this relay sends to the leader. Each
 // client connect or disconnect is returned only once.
 func (t *Tracker) TakeReports() (reports []RelayReport) {
+	t.joined.Store(false)
 	t.mu.RLock()
 	names := slices.Sorted(maps.Keys(t.services))
 	t.mu.RUnlock()

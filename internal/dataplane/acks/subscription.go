@@ -72,6 +72,7 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 		return
 	}
 	svc.subscriberCount++
+	t.joined.Store(true)
 	if !t.cfg.Relay && subscriber.Role != RoleGateway {
 		if lastMeasured, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
 			subscription.lastMeasured = lastMeasured

@@ -5,6 +5,7 @@ package acks
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -31,6 +32,8 @@ type Tracker struct {
 	// retryDeadline is when all rate-limited clients should have retried. It covers every service,
 	// because clients are refused before they name their services.
 	retryDeadline atomicDeadline
+	// joined is set if a client has subscribed since the last call to TakeReports began.
+	joined atomic.Bool
 
 	// Acknowledgements hold mu for reading, together with the service's lock, so that services do
 	// not contend with each other. All other changes hold it for writing.

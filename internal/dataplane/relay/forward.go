@@ -113,6 +113,18 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 		r.reported.relay = now
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: now}}
 	}
+	if r.cfg.Clock().Sub(r.lastReportAt) < reportInterval {
+		return nil
+	}
+	return r.nextTally()
+}
+
+// BeforeAcks reports new subscribers without waiting for the next periodic report. They may have an older
+// view than the one that the relay is about to acknowledge, and planned stops must wait for them.
+func (r *Relay) BeforeAcks() *pb.SubscribeRequest {
+	if r.syncDownstream(); !r.server.Acks.HasNewSubscribers() {
+		return nil
+	}
 	return r.nextTally()
 }
 
@@ -133,9 +145,6 @@ func (r *Relay) takeRosterRequest(newStream bool) (request *pb.RosterRequest, dr
 // nextTally returns a report of changes in subscribers and their acknowledged versions, or nil.
 func (r *Relay) nextTally() *pb.SubscribeRequest {
 	now := r.cfg.Clock()
-	if now.Sub(r.lastReportAt) < reportInterval {
-		return nil
-	}
 	r.lastReportAt = now
 	m := &pb.RelayTally{}
 	for _, t := range r.server.Inspector.TakeTallies() {

@@ -75,7 +75,7 @@ type Relay struct {
 	resync          chan struct{}   // signaled when subscriptions may have changed
 	disconnectedFor atomic.Int64    // time cut off from the control plane, as a time.Duration
 
-	reported     reportedState // already sent to the control plane; used only by Next
+	reported     reportedState // already sent to the control plane; used only by Next and BeforeAcks
 	lastReportAt time.Time
 
 	mu             sync.Mutex           // must not be held while calling server

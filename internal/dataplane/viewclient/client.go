@@ -412,6 +412,8 @@ type Forwarder interface {
 	Ready() <-chan struct{}
 	// Next returns the next message to send, or nil. newStream is set on a stream's first call.
 	Next(newStream bool) *pb.SubscribeRequest
+	// BeforeAcks returns a message that must precede the client's next acknowledgements, or nil.
+	BeforeAcks() *pb.SubscribeRequest
 	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
 	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
 }

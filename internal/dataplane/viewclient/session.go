@@ -175,6 +175,11 @@ func (s *viewSession) sendLoop(ctx context.Context, conn Conn) {
 			m = s.client.takeSubscriptionEdits(s.subscribed)
 		case <-s.client.ackNeeded:
 			m, firstAcks = s.client.nextAcks(*s.epoch.Load(), firstAcks), false
+			if f := s.client.cfg.Forwarder; f != nil && m != nil {
+				if first := f.BeforeAcks(); first != nil && s.stream.Send(first) != nil {
+					return
+				}
+			}
 		case <-forwarderReady:
 			m = s.client.cfg.Forwarder.Next(false)
 		case services := <-s.resync:

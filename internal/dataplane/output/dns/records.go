@@ -81,6 +81,7 @@ func newRecord(t balance.Target, qtype uint16) (record, bool) {
 	case err != nil:
 		r.target = dns.Fqdn(host)
 		_, ok = dns.IsDomainName(r.target)
+		ok = ok && qtype == dns.TypeSRV
 	case qtype == dns.TypeSRV:
 		r.target = encodeAddress(ip)
 	}

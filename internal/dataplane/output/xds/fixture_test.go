@@ -193,12 +193,16 @@ func endpoint(n int) view.Endpoint {
 }
 
 func (c *cluster) publish(name string, a view.Attributes, endpoints ...view.Endpoint) {
+	c.publishNow(name, a, endpoints...)
+	settle()
+}
+
+func (c *cluster) publishNow(name string, a view.Attributes, endpoints ...view.Endpoint) {
 	c.counter++
 	c.leader.Views.Publish(&view.Service{
 		Name: name, Epoch: epoch, Version: view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: c.counter},
 		Attributes: a, Endpoints: endpoints,
 	}, viewdiff.Removes)
-	settle()
 }
 
 // counterValue sums the samples of a metric that have the given label value.

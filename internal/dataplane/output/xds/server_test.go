@@ -507,3 +507,18 @@ func TestLoadReports(t *testing.T) {
 		})
 	}
 }
+
+func TestSubscriber_StopWaitsForClientThatJustJoinedARelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.publish("a", plain, endpoint(1), endpoint(2))
+		c.startRelay()
+		x := c.connect("relay", true, newNode("web-token", "a"))
+		time.Sleep(time.Millisecond) // before the relay's next periodic report
+		x.accept(<-x.updates)
+		c.publishNow("a", plain, endpoint(2))
+		if synctest.Wait(); !c.stopWaits("i1") {
+			t.Error("the stop does not wait for the new client")
+		}
+	})
+}
