@@ -64,6 +64,8 @@ type Status struct {
 	// are zero with custom credentials, or until a certificate is available.
 	Identity       string
 	IdentityExpiry time.Time
+	// Revoked is set if a server has refused the identity as revoked. Views are then no longer updated.
+	Revoked bool
 	// Services is sorted by name.
 	Services []ServiceStatus
 	// RejectedViews counts updates that were outdated or inconsistent with the cached view.
@@ -121,7 +123,7 @@ type ServiceStatus struct {
 func (r *Resolver) Status() Status {
 	v := r.viewClient.Status()
 	s := Status{
-		Connected: v.Connected, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(), PersistError: v.PersistError, Warnings: v.Warnings,
+		Connected: v.Connected, Revoked: v.Revoked, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(), PersistError: v.PersistError, Warnings: v.Warnings,
 		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.viewClient.Panics.Count(), LastPanic: r.viewClient.Panics.Last(),
 	}
 	if r.identity != nil {

@@ -62,6 +62,9 @@ func (cmd *bootstrapEnvoyCmd) Run(c *invocation) (err error) {
 		if err != nil {
 			return err
 		}
+		if address == cfg.Admin {
+			return errcode.New(errcode.Invalid, "choose another port", "--admin and %s both use %s", flag, address)
+		}
 		i := slices.IndexFunc(cfg.Listeners, func(l bootstrap.Listener) bool { return l.Address == address })
 		if i < 0 {
 			i, cfg.Listeners = len(cfg.Listeners), append(cfg.Listeners, bootstrap.Listener{Address: address})
@@ -82,7 +85,11 @@ func parseListenAddress(flag, text string) (netip.AddrPort, error) {
 type bootstrapGRPCCmd struct{ bootstrapFlags }
 
 func (cmd *bootstrapGRPCCmd) Run(c *invocation) error {
-	return cmd.print(c, bootstrap.Config{}, bootstrap.GRPC)
+	err := cmd.print(c, bootstrap.Config{}, bootstrap.GRPC)
+	if err == nil && cmd.Identity != "" {
+		fmt.Fprintln(c.env.Stderr, "note: gRPC for Java and Node.js cannot present a certificate to an xDS server. Connect those clients to an agent.")
+	}
+	return err
 }
 
 // print completes cfg from the flags and writes it to standard output.

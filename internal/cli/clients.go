@@ -76,16 +76,15 @@ func (p *printer) printSubscribers(subscribers []*fairleadv1.SubscriberStatus) {
 	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
 }
 
-// lagText formats how far a client's view is behind. A nil lag is shown as "current", or as "-" if
-// the client has no view.
+// lagText formats how far a client's view is behind, or returns "-" if it has no view.
 func lagText(lag *durationpb.Duration, hasView bool) string {
 	switch {
+	case !hasView:
+		return "-"
 	case lag != nil:
 		return durationText(lag)
-	case hasView:
-		return "current"
 	}
-	return "-"
+	return "current"
 }
 
 // clientsPropagationCmd shows how quickly a service's updates reach its clients.

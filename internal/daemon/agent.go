@@ -148,9 +148,14 @@ func (a *agentRole) openOutputs() (err error) {
 	return err
 }
 
-// checkReady succeeds if the agent is connected to a server or has endpoints cached on disk.
+// checkReady succeeds if the agent is connected to a server, or has endpoints cached on disk and is not
+// revoked.
 func (a *agentRole) checkReady() error {
-	if s := a.resolver.Status(); !s.Connected && len(a.resolver.PersistedServices()) == 0 {
+	s := a.resolver.Status()
+	if s.Revoked {
+		return errors.New("the agent's identity is revoked, so its endpoints and policies are out of date; join again under a new name")
+	}
+	if !s.Connected && len(a.resolver.PersistedServices()) == 0 {
 		return errors.New("no endpoints are cached, and the control plane is unreachable")
 	}
 	return nil

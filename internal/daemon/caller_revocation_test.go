@@ -65,8 +65,8 @@ func TestRevoke_DisconnectsCaller(t *testing.T) {
 		t.Fatalf("exit %d: %s%s", code, out, errs)
 	}
 	for server, r := range resolvers {
-		if err := pollUntil(ctx, func() bool { return !r.Status().Connected }); err != nil {
-			t.Errorf("the revoked caller is still connected to %s", server)
+		if err := pollUntil(ctx, func() bool { s := r.Status(); return s.Revoked && !s.Connected }); err != nil {
+			t.Errorf("the revoked caller of %s has status %+v", server, r.Status())
 		}
 		if _, err := r.Pick("pay"); err != nil {
 			t.Errorf("Pick from the cached view: %v", err)

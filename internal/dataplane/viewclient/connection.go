@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
@@ -20,6 +21,7 @@ type connection struct {
 	serverAddr    string    // empty while disconnected
 	lastSeen      time.Time // last contact with the control plane, directly or through a relay
 	outageLog     logthrottle.Throttle
+	revoked       bool          // a server has refused the client's identity as revoked
 	outage        *outageStart  // set from the loss of a connection until the next one
 	overloadDelay time.Duration // how long the overloaded server delays non-urgent changes
 }
@@ -28,7 +30,7 @@ type connection struct {
 func (c *connection) status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr, Shed: c.overloadDelay}
+	s := Status{Connected: c.serverAddr != "", Server: c.serverAddr, Shed: c.overloadDelay, Revoked: c.revoked}
 	if !c.lastSeen.IsZero() {
 		s.Age = max(0, c.cfg.Clock().Sub(c.lastSeen))
 	}
@@ -76,7 +78,7 @@ func (c *connection) recordContact(age time.Duration) {
 func (c *connection) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.serverAddr, c.outage = address, nil
+	c.serverAddr, c.outage, c.revoked = address, nil, false
 	c.cfg.OnEvent(Event{Kind: Connected, Server: address})
 	c.cfg.Log.Info("connected for endpoint updates", "server", address, "downtime", c.outageLog.RecordSuccess(c.cfg.Clock()).Round(time.Millisecond))
 	c.statusChanged.Notify()
@@ -96,6 +98,11 @@ func (c *connection) onDisconnect(ctx context.Context, address string, err error
 	}
 	if ctx.Err() != nil {
 		return
+	}
+	if !c.revoked && errcode.HasReason(errcode.FromGRPC(err), errcode.ReasonRevoked) {
+		c.revoked = true
+		c.cfg.Log.Error("this client's identity is revoked, so its cached endpoints are no longer updated; join again under a new name", "server", address)
+		c.statusChanged.Notify()
 	}
 	if now := c.cfg.Clock(); c.outageLog.RecordFailure(now) {
 		c.cfg.Log.Info("not receiving endpoint updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))

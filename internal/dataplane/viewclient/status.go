@@ -14,6 +14,8 @@ type Status struct {
 	// Connected reports whether Server has accepted the stream.
 	Connected bool
 	Server    string
+	// Revoked is set if a server has refused the client's identity as revoked.
+	Revoked bool
 	// Age is the time since the last contact with the control plane. Until the first contact, it is the
 	// age of the newest cached view file, or zero without one.
 	Age time.Duration

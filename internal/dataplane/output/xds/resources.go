@@ -102,6 +102,9 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 		OutlierDetection: &clusterv3.OutlierDetection{
 			Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(5 * time.Second),
 			MaxEjectionTime: durationpb.New(5 * time.Minute), MaxEjectionPercent: wrapperspb.UInt32(50),
+			// These are the documented defaults. gRPC for Node.js crashes if they are omitted.
+			EnforcingSuccessRate: wrapperspb.UInt32(100), SuccessRateStdevFactor: wrapperspb.UInt32(1900),
+			SuccessRateMinimumHosts: wrapperspb.UInt32(5), SuccessRateRequestVolume: wrapperspb.UInt32(100),
 		},
 		CircuitBreakers: &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
 			MaxConnections: wrapperspb.UInt32(noLimit), MaxPendingRequests: wrapperspb.UInt32(noLimit), MaxRequests: wrapperspb.UInt32(noLimit),
