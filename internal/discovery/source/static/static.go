@@ -169,5 +169,5 @@ func checkEndpoint(address string) error {
 	if validate.Address(strings.ToLower(address)) == nil {
 		return nil
 	}
-	return errcode.New(errcode.Invalid, "use HOST:PORT (no trailing dot; IP addresses in canonical form), or an http or https URL", "invalid endpoint %q", address)
+	return errcode.New(errcode.Invalid, "use HOST:PORT, or an http or https URL; omit any trailing dot, and write an IP address in its shortest form", "invalid endpoint %q", address)
 }
