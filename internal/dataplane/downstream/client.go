@@ -91,7 +91,8 @@ func (c *Client) Subscribe(name string) error {
 	h := c.hub
 	h.retainMu.Lock()
 	defer h.retainMu.Unlock()
-	retained, err := c.checkLimits(name)
+	status, _, _ := h.cfg.Status(name)
+	retained, err := c.checkLimits(name, !status.Version.IsZero())
 	if err == nil && !retained {
 		err = h.cfg.Upstream.Retain(name)
 	}
@@ -102,7 +103,9 @@ func (c *Client) Subscribe(name string) error {
 	defer h.mu.Unlock()
 	if !retained {
 		h.services[name] = &service{clients: map[*Client]*subscription{}, state: Ready, requestedAt: time.Now()}
-		if h.views[name] == nil {
+		if isDenied(status) {
+			h.services[name].state = Denied
+		} else if h.views[name] == nil {
 			h.services[name].state = Loading
 		}
 		notify.Signal(h.wake)
@@ -116,9 +119,8 @@ func (c *Client) Subscribe(name string) error {
 }
 
 // checkLimits reports whether the service already has a client, and whether c may subscribe to it.
-func (c *Client) checkLimits(name string) (retained bool, err error) {
+func (c *Client) checkLimits(name string, cached bool) (retained bool, err error) {
 	h := c.hub
-	status, _, _ := h.cfg.Status(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	retained = h.services[name] != nil
@@ -126,7 +128,7 @@ func (c *Client) checkLimits(name string) (retained bool, err error) {
 	switch {
 	case c.closed:
 		return retained, errors.New("the client is closed")
-	case full && c.subscriptions[name] == nil && status.Version.IsZero():
+	case full && c.subscriptions[name] == nil && !cached:
 		return retained, ErrTooManyUnresolved
 	}
 	return retained, nil

@@ -172,7 +172,7 @@ func (h *Hub) refreshStates() (loading bool) {
 		}
 		next := Unavailable
 		switch online := !s.onlineSince.IsZero(); {
-		case status.RejectReason != "" && !status.LimitExceeded: // any cached view predates the denial
+		case isDenied(status):
 			next = Denied
 		case h.views[name] != nil:
 			next = Ready
@@ -188,6 +188,9 @@ func (h *Hub) refreshStates() (loading bool) {
 	}
 	return loading
 }
+
+// isDenied reports whether the service's policy denies the agent itself. Any cached view predates that.
+func isDenied(s viewclient.ViewStatus) bool { return s.RejectReason != "" && !s.LimitExceeded }
 
 // Status returns the state of a service's cached view, the time since the last contact with the control
 // plane, and whether a server is connected.

@@ -326,6 +326,18 @@ func TestPolicy_ChangeAppliesToOpenStreams(t *testing.T) {
 	}
 }
 
+func TestPolicy_DeniedAgentDoesNotServeItsOldView(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		startEnvoy(c, delta, t.TempDir()).close()
+		c.publish("a", view.Attributes{Callers: []string{"agent/m2"}}, endpoint(1), endpoint(2))
+		x := c.connect("agent", delta, newNode(""))
+		x.subscribe("EDS", "a")
+		if x.accept(x.next()); len(x.healthy("a")) != 0 {
+			t.Errorf("the first update has endpoints %v", x.healthy("a"))
+		}
+	})
+}
+
 // closedWith returns the status with which the server closed the stream, or OK if it is open.
 func (x *client) closedWith() codes.Code {
 	settle()
