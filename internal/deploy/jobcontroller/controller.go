@@ -1,0 +1,133 @@
+// Package jobcontroller runs jobs on the leader. One goroutine per job follows its schedule and trims
+// its history, and one per unfinished run publishes the tasks, places workers on hosts and cleans up.
+// Hosts lease the tasks through [Controller.LeaseTask]. See docs/adr/0049.
+//
+// All effects go through the store, [Queues] and [Hosts], so that tests can simulate a crash at each.
+package jobcontroller
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Intervals, timeouts and limits.
+const (
+	progressInterval = 100 * time.Millisecond // between checks of a run's tasks
+	hostInterval     = time.Second            // between checks of a run's hosts
+	reassignInterval = time.Minute            // between repetitions of a slot's assignment
+	clockInterval    = 10 * time.Second       // between checks of a schedule, in case the clock jumps
+	commandTimeout   = 15 * time.Second       // for a host to accept an assign or stop command
+	prepareTimeout   = 30 * time.Minute       // for a host to download a program or an image
+	leaseWait        = 20 * time.Second       // for a task, before a worker must ask again
+	initialBackoff   = time.Second
+	maxBackoff       = 30 * time.Second
+	maxListedTasks   = 100
+	maxBatchSize     = 100 // deletions per commit
+)
+
+// Queues stores the tasks of runs. [taskqueue.Manager] implements and documents it. A call that
+// returns an error may still have taken effect.
+type Queues interface {
+	Ensure(ctx context.Context, spec taskqueue.Spec) (taskqueue.Info, error)
+	Delete(ctx context.Context, ref taskqueue.Ref) error
+	PublishRange(ctx context.Context, ref taskqueue.Ref, r taskqueue.Range) error
+	Scan(ctx context.Context, ref taskqueue.Ref, run string, from int64, limit int) (taskqueue.Progress, error)
+	Withdraw(ctx context.Context, ref taskqueue.Ref, run string, from int64) error
+	Lease(ctx context.Context, ref taskqueue.Ref, req taskqueue.LeaseRequest) ([]taskqueue.Task, error)
+	Complete(ctx context.Context, ref taskqueue.Ref, holder, lease string) error
+	Fail(ctx context.Context, ref taskqueue.Ref, holder, lease, message string) error
+	Release(ctx context.Context, ref taskqueue.Ref, holder string, refund bool, message string) error
+}
+
+// Hosts sends commands to hosts. They are idempotent, and one that returns an error may still have
+// taken effect.
+type Hosts interface {
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
+	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	// Stop returns nil once the host has persisted the command and reported the slot's process.
+	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
+}
+
+// Placer shares the cluster's capacity with other workloads.
+type Placer interface {
+	// Place calls place with the current state of the cluster. No other workload can reserve memory
+	// until place returns.
+	Place(ctx context.Context, place func(*service.ClusterState) error) error
+}
+
+// Config configures a Controller. Logger and Metrics are optional.
+type Config struct {
+	Queues Queues
+	Hosts  Hosts
+	// HostStates returns the last reported state of every host. It is called often.
+	HostStates func() []fleet.HostState
+	Placer     Placer
+	Logger     *slog.Logger
+	Metrics    *prometheus.Registry
+}
+
+// Controller runs jobs while its replica is the leader; see [Controller.Task]. It is safe for
+// concurrent use. On a standby, its methods return errcode.Unavailable.
+type Controller struct {
+	cfg        Config
+	elector    *leader.Elector
+	metrics    *metrics
+	latestTerm atomic.Pointer[term] // not necessarily running
+}
+
+// New returns a controller whose Task must be run by elector.
+func New(elector *leader.Elector, cfg Config) *Controller {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	c := &Controller{cfg: cfg, elector: elector}
+	c.metrics = newMetrics(cfg.Metrics, c.snapshots)
+	return c
+}
+
+// Task returns the leader task that runs the controller.
+func (c *Controller) Task() leader.Task {
+	return leader.Task{
+		Index: func(leadership *leader.Term) watchcache.Index {
+			t := &term{Config: c.cfg, leadership: leadership, metrics: c.metrics, index: newIndex()}
+			c.latestTerm.Store(t)
+			return t.index
+		},
+		Run: func(ctx context.Context, _ *leader.Term) { c.latestTerm.Load().run(ctx) },
+	}
+}
+
+// currentTerm returns this replica's leadership term, or nil if it is not the leader.
+func (c *Controller) currentTerm() *term {
+	if t := c.latestTerm.Load(); t != nil && t.leadership == c.elector.Term() {
+		return t
+	}
+	return nil
+}
+
+// awaitTerm is like currentTerm, but waits briefly for an election and returns an error on a standby.
+func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
+	c.elector.AwaitTerm(ctx)
+	if t := c.currentTerm(); t != nil {
+		return t, nil
+	}
+	return nil, cmp.Or(ctx.Err(), c.elector.NotLeaderError())
+}
+
+// snapshots returns all jobs, or nil on a standby.
+func (c *Controller) snapshots() []*snapshot {
+	if t := c.currentTerm(); t != nil {
+		return t.index.all()
+	}
+	return nil
+}

@@ -1,0 +1,168 @@
+package jobcontroller
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// JobStatus describes a job.
+type JobStatus struct {
+	job.Job
+	NextTimes      []time.Time
+	LatestRun      *RunStatus // nil if there is none; it lists no tasks
+	UnfinishedRuns int
+	Conditions     alert.List
+}
+
+// RunStatus describes a run. Its Progress is current.
+type RunStatus struct {
+	job.Run
+	Conditions alert.List
+}
+
+func (t *term) findJob(name string) (*snapshot, error) {
+	s := t.index.get(name)
+	if err := s.check(); err != nil {
+		return nil, err
+	}
+	if !s.job.Exists() {
+		return nil, errcode.New(errcode.NotFound, "to list jobs, run: fairlead job list", "job %q not found", name)
+	}
+	return s, nil
+}
+
+// findRuns returns the run with the given name or, if a job has that name, all of its runs.
+func (t *term) findRuns(name string) (*snapshot, []runDoc, error) {
+	if !t.index.get(name).empty() {
+		s, err := t.findJob(name)
+		if err != nil {
+			return nil, nil, err
+		}
+		return s, s.runs, nil
+	}
+	s, hint := t.index.get(job.JobOf(name)), "to list jobs, run: fairlead job list"
+	if r := s.run(name); r.Exists() {
+		return s, []runDoc{r}, nil
+	} else if s.job.Exists() {
+		hint = "to list the runs that are still in the history, run: fairlead job runs " + s.name
+	}
+	return nil, nil, errcode.New(errcode.NotFound, hint, "no job or run is named %q", name)
+}
+
+// GetJob returns a job, or an errcode.NotFound error.
+func (c *Controller) GetJob(ctx context.Context, name string) (JobStatus, error) {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return JobStatus{}, err
+	}
+	s, err := t.findJob(name)
+	if err != nil {
+		return JobStatus{}, err
+	}
+	return t.jobStatus(ctx, s), nil
+}
+
+// ListJobs returns all jobs, sorted by name.
+func (c *Controller) ListJobs(ctx context.Context) (jobs []JobStatus, err error) {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range t.index.all() {
+		jobs = append(jobs, t.jobStatus(ctx, s))
+	}
+	return jobs, nil
+}
+
+// GetRun returns the run with the given name or, if a job has that name, its newest run.
+func (c *Controller) GetRun(ctx context.Context, name string) (RunStatus, error) {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return RunStatus{}, err
+	}
+	s, runs, err := t.findRuns(name)
+	if err != nil {
+		return RunStatus{}, err
+	}
+	if len(runs) == 0 {
+		return RunStatus{}, errcode.New(errcode.NotFound, "to start it, run: fairlead job run "+name, "job %s has not run yet", name)
+	}
+	return t.runStatus(ctx, s, runs[len(runs)-1].Value, maxListedTasks), nil
+}
+
+// ListRuns returns a job's runs without their tasks, newest first.
+func (c *Controller) ListRuns(ctx context.Context, name string) (runs []RunStatus, err error) {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, err := t.findJob(name)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range slices.Backward(s.runs) {
+		runs = append(runs, t.runStatus(ctx, s, r.Value, 0))
+	}
+	return runs, nil
+}
+
+func (t *term) jobStatus(ctx context.Context, s *snapshot) JobStatus {
+	out := JobStatus{Job: s.job.Value, UnfinishedRuns: len(s.unfinished()), Conditions: slices.Clone(t.conditionsOf(s.name))}
+	out.Name = s.name                                                     // even if the record is unreadable
+	_, out.NextTimes, _ = out.ScheduledTimes(s.status.Value, time.Now()) // an error is among the conditions
+	if len(s.runs) > 0 {
+		out.LatestRun = new(t.runStatus(ctx, s, s.runs[len(s.runs)-1].Value, 0))
+	}
+	switch schedule := out.Spec.Schedule; {
+	case schedule.Suspended:
+		out.Conditions.Add("ScheduleSuspended", "The schedule is suspended. To resume it, run `fairlead job resume {job}`.", s.name)
+	case schedule.Cron != "" && s.status.Value.Skipped.Reason != "":
+		out.Conditions = append(out.Conditions, s.status.Value.Skipped)
+	}
+	return out
+}
+
+func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks int) RunStatus {
+	var conditions alert.List
+	if r.Phase == job.Running || r.Phase == job.Stopping {
+		progress, _, err := t.scan(ctx, r, maxTasks)
+		// If the run has been settled meanwhile, only its record has the counts.
+		if current := t.index.get(r.Job).run(r.Name).Value; current.Phase == job.Settling || current.Phase == job.Finished {
+			r = current
+		} else if r.Progress = progress; err != nil {
+			conditions.Add("QueueUnreadable", "The task counts are unknown: {error}", err)
+		}
+	}
+	r.Progress.Tasks = r.Progress.Tasks[:min(len(r.Progress.Tasks), maxTasks)]
+	if r.Cause.Reason != "" {
+		conditions = append(conditions, r.Cause)
+	}
+	if earlier := slices.DeleteFunc(s.unfinished(), func(o job.Run) bool { return !r.WaitsFor(o) }); r.Phase == job.Pending && len(earlier) > 0 {
+		conditions = append(conditions, alert.New("WaitingForEarlierRun", "Waiting for run {run} to finish.", earlier[0].Name).
+			AppendIf(r.ScheduledFor.IsZero(), " To let runs overlap, deploy the job with --queue per-run."))
+	}
+	if r.Phase != job.Finished {
+		conditions = append(conditions, t.conditionsOf(r.UID)...)
+	}
+	return RunStatus{Run: r, Conditions: conditions}
+}
+
+// Alerts reports the jobs that cannot be reconciled, and the scheduled jobs whose latest run failed.
+func (c *Controller) Alerts() (alerts alert.List) {
+	for _, s := range c.snapshots() {
+		if err := s.check(); err != nil {
+			alerts.Add("JobUnreadable", "Job {job} starts no runs until its record is repaired: {error}", s.name, err)
+		}
+		if r := s.latestWith(job.Succeeded, job.Failed); r.Result == job.Failed && s.job.Value.Spec.Schedule.Cron != "" {
+			failed := alert.New("ScheduledJobFailed", "The latest run of job {job} failed. For details, run `fairlead job status {run}`.", s.name, r.Name)
+			failed.Since = r.FinishedAt
+			alerts = append(alerts, failed)
+		}
+	}
+	return alerts
+}

@@ -1,0 +1,64 @@
+package jobcontroller
+
+import (
+	"context"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// LeaseTask returns the task that a worker must run next, or nil if none became ready for a while.
+// grant is the worker's verified assignment. Until the worker reports a result, every call returns the
+// same attempt. The error is errcode.Forbidden if the worker must stop.
+func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*service.TaskAttempt, error) {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.checkWorker(grant); err != nil {
+		return nil, err
+	}
+	tasks, err := t.Queues.Lease(ctx, taskqueue.Ref{Name: grant.Queue, ID: grant.QueueID},
+		taskqueue.LeaseRequest{Holder: grant.Slot, Max: 1, Pinned: true, Wait: leaseWait})
+	if err != nil || len(tasks) == 0 {
+		return nil, err
+	}
+	// While the worker waited, its run may have ended and the next one begun to use the queue. The
+	// lease is then refunded by the run that owns the task.
+	if err := t.checkWorker(grant); err != nil {
+		return nil, err
+	}
+	return &service.TaskAttempt{Index: tasks[0].Index, Attempt: tasks[0].Attempts - 1, Lease: tasks[0].Lease}, nil
+}
+
+func (t *term) checkWorker(grant fleet.Placement) error {
+	s := t.index.get(grant.Service)
+	r := s.run(grant.Revision).Value
+	if r.UID == grant.RevisionUID && slices.ContainsFunc(r.Workers.Slots, func(s service.Slot) bool { return s.ID == grant.Slot }) {
+		return nil
+	}
+	if err := s.check(); err != nil {
+		return err
+	}
+	err := errcode.New(errcode.Forbidden, "", "slot %s is no longer a worker of run %s", grant.Slot, grant.Revision)
+	err.Reason = taskqueue.ReasonGrantRevoked
+	return err
+}
+
+// FinishTask records the result of an attempt. failure is empty for a success. The error is
+// errcode.Conflict or errcode.Forbidden if the attempt already has a result or was given up.
+func (c *Controller) FinishTask(ctx context.Context, grant fleet.Placement, lease, failure string) (err error) {
+	queue, result := taskqueue.Ref{Name: grant.Queue, ID: grant.QueueID}, "succeeded"
+	if failure == "" {
+		err = c.cfg.Queues.Complete(ctx, queue, grant.Slot, lease)
+	} else {
+		result, err = "failed", c.cfg.Queues.Fail(ctx, queue, grant.Slot, lease, failure)
+	}
+	if err == nil {
+		c.metrics.attempts.WithLabelValues(grant.Service, result).Inc()
+	}
+	return err
+}
