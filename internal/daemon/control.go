@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -49,6 +50,7 @@ type controlRole struct {
 	gateways    *routestream.Server
 	elector     *leader.Elector
 	deploy      *controller.Controller
+	queues      *taskqueue.Manager
 	discovery   *engine.Engine
 	views       *viewstream.Server
 	ingest      *ingest.Server

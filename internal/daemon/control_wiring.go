@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -116,6 +117,7 @@ func (c *controlRole) wireComponents() {
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
+	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	c.deploy = controller.New(c.elector, deploy)
 	c.drills = drill.NewRunner(drill.Config{
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
