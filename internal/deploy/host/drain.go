@@ -16,7 +16,9 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 		inst.detail = ""
 	}
 	inst.liveSince = time.Time{}
-	sv.credits.Withdraw(inst.rec.ID, drain)
+	if inst.hasPort() {
+		sv.credits.Withdraw(inst.rec.ID, drain)
+	}
 	sv.pending.markChangedLocked(inst)
 }
 

@@ -60,13 +60,18 @@ func (inst *instance) slotID() string { return inst.rec.Assignment.Slot }
 
 func (inst *instance) running() bool { return inst.state != fleet.InstanceExited }
 
+// hasPort reports whether the instance receives requests. Gateways never learn of the others.
+func (inst *instance) hasPort() bool { return inst.rec.Assignment.Template.HasPort() }
+
 // startMonitoring registers a running instance with the credit broker. It starts the goroutines that
 // check the instance's readiness and wait for its exit.
 func (sv *supervisor) startMonitoring(inst *instance) {
-	sv.credits.Add(credits.Instance{
-		ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
-		Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
-	}, inst.wasLive)
+	if inst.hasPort() {
+		sv.credits.Add(credits.Instance{
+			ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
+			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
+		}, inst.wasLive)
+	}
 	ctx, cancel := context.WithCancel(sv.ctx)
 	sv.workers.Go(func() {
 		defer cancel()

@@ -32,6 +32,7 @@ import (
 // Environment variables set for instances.
 const (
 	envService  = "FAIRLEAD_SERVICE"
+	envPool     = "FAIRLEAD_POOL"
 	envRevision = "FAIRLEAD_REVISION"
 	envPort     = "PORT"
 	envIdentity = "FAIRLEAD_IDENTITY" // directory with the service's certificate
@@ -171,16 +172,16 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	a := r.Assignment
 	maps.Copy(env, a.Template.Env)
 	maps.Copy(env, secretEnv)
-	maps.Copy(env, map[string]string{
-		envPort:            strconv.Itoa(r.Port),
-		envService:         a.Service,
-		envRevision:        a.Revision,
-		driver.EnvInstance: r.ID,
+	env[envRevision], env[driver.EnvInstance] = a.Revision, r.ID
+	switch a.Template.Kind {
+	case service.ServiceWorkload:
+		env[envPort], env[envService] = strconv.Itoa(r.Port), a.Service
 		// As in Knative and Cloud Run.
-		"K_SERVICE":       a.Service,
-		"K_CONFIGURATION": a.Service,
-		"K_REVISION":      a.Revision,
-	})
+		env["K_SERVICE"], env["K_CONFIGURATION"], env["K_REVISION"] = a.Service, a.Service, a.Revision
+	case service.PoolWorkload:
+		env[envPool] = a.Service
+		env["CLOUD_RUN_WORKER_POOL"], env["CLOUD_RUN_REVISION"] = a.Service, a.Revision
+	}
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {
 		env[envIdentity] = r.identityDir()

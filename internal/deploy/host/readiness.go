@@ -43,7 +43,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 				sv.markUnreadyLocked(inst, status, lines)
 			case inst.state != fleet.InstanceLive:
 				sv.markLiveLocked(inst)
-			case !requested: // confirming right after a refused connection would retry in a tight loop
+			case !requested && inst.hasPort(): // confirming right after a refused connection would retry in a tight loop
 				sv.credits.ConfirmReady(inst.rec.ID)
 			}
 		},
@@ -78,7 +78,9 @@ func (sv *supervisor) recordAnnounced(inst *instance) {
 func (sv *supervisor) markLiveLocked(inst *instance) {
 	inst.state, inst.liveSince, inst.wasLive = fleet.InstanceLive, time.Now(), true
 	inst.detail, inst.lastLines, inst.failedCheck = "", nil, ""
-	sv.credits.Offer(inst.rec.ID)
+	if inst.hasPort() {
+		sv.credits.Offer(inst.rec.ID)
+	}
 	sv.notifyChangeLocked(inst)
 }
 

@@ -47,7 +47,9 @@ func (sv *supervisor) startInstance(s *slot) {
 		s.recordExitLocked(inst, 0, sv.cfg.Timing)
 		return
 	}
-	inst.detail = process.NotListeningMessage(inst.rec.Port)
+	if inst.hasPort() {
+		inst.detail = process.NotListeningMessage(inst.rec.Port)
+	}
 	inst.earlyExits = s.earlyExits
 	if previous != nil {
 		inst.exitReason = previous.failedCheck
@@ -93,8 +95,10 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	if err != nil {
 		return failed(err)
 	}
-	if r.Port, err = sv.claimPort(s, r); err != nil {
-		return failed(err)
+	if t.HasPort() {
+		if r.Port, err = sv.claimPort(s, r); err != nil {
+			return failed(err)
+		}
 	}
 	if r.Dir, err = sv.launcher.instanceDir(r.ID, r.User); err != nil {
 		return failed(err)
@@ -148,7 +152,7 @@ func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
-	if crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
+	if !crashed.hasPort() || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
 		return
 	}
 	s.releaseReservedPortLocked()

@@ -20,6 +20,8 @@ type Placement struct {
 	Revision    string `json:"revision"`
 	RevisionUID string `json:"uid"`
 	Slot        string `json:"slot"`
+	// NoPort is set for the instances of pools and jobs, which have no address.
+	NoPort bool `json:"noPort,omitempty"`
 }
 
 // TokenVerifier checks the signature of an assignment token and returns its payload.
@@ -56,8 +58,8 @@ func (verify TokenVerifier) Authorize(token string, inst Instance) error {
 	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot {
 		return errors.New("the assignment token is for another slot")
 	}
-	if inst.Address == "" && inst.State == InstanceExited {
-		return nil // it failed before it was given a port
+	if inst.Address == "" && (p.NoPort || inst.State == InstanceExited) {
+		return nil // it needs no port, or failed before it was given one
 	}
 	addr, err := netip.ParseAddrPort(inst.Address)
 	if err != nil || addr.String() != inst.Address || addr.Addr().String() != p.IP {

@@ -85,7 +85,7 @@ func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Im
 		}
 		return d.PullSecret(ctx, t.Container.PullSecret)
 	})
-	if err != nil {
+	if err != nil || !t.HasPort() {
 		return img, err
 	}
 	return img, chooseNetwork(t.Container, img.Config).check()

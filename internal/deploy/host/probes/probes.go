@@ -97,6 +97,10 @@ func Run(ctx context.Context, cfg Config) {
 }
 
 func (m *monitor) checkSocket(now time.Time) {
+	if !m.Template.HasPort() { // only its probes can keep it from being ready
+		m.state.recordSocket(driver.SocketState{Listening: true}, now)
+		return
+	}
 	previous := m.state.socket
 	diagnose := previous.Listening || !now.Before(m.nextDiagnosis)
 	socket := m.Instance.CheckListening(diagnose)

@@ -17,6 +17,10 @@ import (
 // Template specifies how a revision's instances run. It excludes the instance count, host names, tags
 // and traffic, so changing those does not create a revision.
 type Template struct {
+	// Kind is the same for all revisions of a workload.
+	Kind WorkloadKind `json:"kind,omitempty"`
+	// Queue names the queue from which a pool's workers lease tasks. It is optional.
+	Queue string `json:"queue,omitempty"`
 	// Metadata is the revision's optional name, labels and annotations.
 	Metadata Metadata `json:"metadata,omitzero"`
 	// Command is the program and its arguments as given; $(VAR) is expanded by the host. In a container
@@ -153,7 +157,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
 			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
 	}
-	return m
+	return m.Text(23, string(t.Kind)).Text(24, t.Queue)
 }
 
 func (c Container) encode() canonical.Message {

@@ -14,6 +14,7 @@ import (
 func TemplateProto(t service.Template) *pb.Template {
 	c, r, md := t.Container, t.Resources, t.Metadata
 	p := &pb.Template{
+		Kind: string(t.Kind), Queue: t.Queue,
 		Command: t.Command, Artifact: t.Artifact, Source: t.Source, Env: t.Env, Dir: t.Dir,
 		User: t.User, Protocol: string(t.Protocol), Concurrency: wire.ClampInt32(t.Concurrency),
 		RequestTimeout: wire.DurationProto(t.RequestTimeout), Drain: wire.DurationProto(t.Drain),
@@ -54,6 +55,7 @@ func omitEmpty[M proto.Message](m M) (result M) {
 func TemplateFromProto(p *pb.Template) service.Template {
 	c, r, md := p.GetContainer(), p.GetResources(), p.GetMetadata()
 	t := service.Template{
+		Kind: service.WorkloadKind(p.GetKind()), Queue: p.GetQueue(),
 		Command: p.GetCommand(), Artifact: p.GetArtifact(), Source: p.GetSource(), Env: p.GetEnv(), Dir: p.GetDir(),
 		User: p.GetUser(), Protocol: view.Protocol(p.GetProtocol()), Concurrency: int(p.GetConcurrency()),
 		RequestTimeout: p.GetRequestTimeout().AsDuration(), Drain: p.GetDrain().AsDuration(),
