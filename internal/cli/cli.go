@@ -56,7 +56,7 @@ type commands struct {
 	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update services from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
 	Schema   schemaCmd   `cmd:"" group:"Deploy" help:"Print the JSON Schema of service manifests."`
-	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances."`
+	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances, or the range for autoscaling."`
 	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
 	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
 	Rollback rollbackCmd `cmd:"" group:"Deploy" help:"Return all traffic to the previous revision."`

@@ -28,11 +28,12 @@ type deployCmd struct {
 	Program     programFlags     `embed:"" group:"Program"`
 	Environment environmentFlags `embed:"" group:"Environment"`
 
-	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Number of instances. Default: 1."`
+	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances. Turns autoscaling off. Default: 1."`
 	HostName   []string `name:"host-name" group:"Service" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
 	Visibility *string  `name:"visibility" group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"Either public, or cluster-local to hide the service from the gateways' public listeners. Default: public."`
 	Label      []string `name:"label" group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
 
+	Autoscaling autoscalingFlags `embed:"" group:"Autoscaling"`
 	Requests    requestFlags     `embed:"" group:"Requests"`
 	Limits      limitFlags       `embed:"" group:"Limits"`
 	Probes      probeFlags       `embed:"" group:"Probes"`
@@ -128,7 +129,7 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 				"label %s would have no effect", key)
 		}
 	}
-	return nil
+	return cmd.Autoscaling.check(cmd.Instances)
 }
 
 // absoluteHostDir resolves a relative --dir. Such a path refers to this machine, so it must exist here.
@@ -173,6 +174,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 	}
 	setIfGiven(&req.Instances, cmd.Instances)
+	req.Autoscaling = cmd.Autoscaling.apply(base)
 	if cmd.HostName != nil {
 		req.HostNames = nonEmpty(cmd.HostName)
 	}

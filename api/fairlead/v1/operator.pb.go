@@ -242,9 +242,11 @@ type DeployRequest struct {
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	// The complete template. The server does not merge it with the previous one.
 	Template *Template `protobuf:"bytes,3,opt,name=template,proto3" json:"template,omitempty"`
-	// Zero keeps the current count, or means 1 for a new service.
-	Instances int32    `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
-	HostNames []string `protobuf:"bytes,5,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
+	// A fixed count, which turns autoscaling off. If neither this nor autoscaling is set, the service
+	// keeps its settings, and a new service gets one instance.
+	Instances   int32        `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
+	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
+	HostNames   []string     `protobuf:"bytes,5,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
 	// Pins traffic to the current revisions, so that the new one gets 0%.
 	NoTraffic bool   `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
 	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
@@ -316,6 +318,13 @@ func (x *DeployRequest) GetInstances() int32 {
 		return x.Instances
 	}
 	return 0
+}
+
+func (x *DeployRequest) GetAutoscaling() *Autoscaling {
+	if x != nil {
+		return x.Autoscaling
+	}
+	return nil
 }
 
 func (x *DeployRequest) GetHostNames() []string {
@@ -1224,12 +1233,15 @@ func (x *ServiceSummary) GetAccess() *Condition {
 
 // Service is the desired state of a service.
 type Service struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Service           string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Generation        int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Deleted           bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Template          *Template              `protobuf:"bytes,4,opt,name=template,proto3" json:"template,omitempty"`
-	Instances         int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Service    string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Generation int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Deleted    bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Template   *Template              `protobuf:"bytes,4,opt,name=template,proto3" json:"template,omitempty"`
+	// The fixed count. With autoscaling, it is the minimum, but at least 1.
+	Instances int32 `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
+	// Unset if the count is fixed.
+	Autoscaling       *Autoscaling           `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	HostNames         []string               `protobuf:"bytes,6,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
 	Traffic           []*TrafficTarget       `protobuf:"bytes,7,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	RestartGeneration int32                  `protobuf:"varint,8,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"`
@@ -1308,6 +1320,13 @@ func (x *Service) GetInstances() int32 {
 		return x.Instances
 	}
 	return 0
+}
+
+func (x *Service) GetAutoscaling() *Autoscaling {
+	if x != nil {
+		return x.Autoscaling
+	}
+	return nil
 }
 
 func (x *Service) GetHostNames() []string {
@@ -1517,7 +1536,11 @@ type GetStatusResponse struct {
 	Denied int32          `protobuf:"varint,24,opt,name=denied,proto3" json:"denied,omitempty"`
 	Health *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
 	// The host names whose certificates are valid or being obtained. Problems are listed in alerts.
-	Certificates  []*Condition `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	Certificates []*Condition `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// The autoscaling settings in effect. Unset if the count is fixed.
+	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
+	// The reason for the instance count of each autoscaled revision.
+	Scaling       []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1737,6 +1760,20 @@ func (x *GetStatusResponse) GetHealth() *ServiceHealth {
 func (x *GetStatusResponse) GetCertificates() []*Condition {
 	if x != nil {
 		return x.Certificates
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetAutoscaling() *Autoscaling {
+	if x != nil {
+		return x.Autoscaling
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetScaling() []*Condition {
+	if x != nil {
+		return x.Scaling
 	}
 	return nil
 }
@@ -2666,11 +2703,16 @@ func (x *ListRevisionsResponse) GetRevisions() []*RevisionStatus {
 }
 
 type ScaleServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instances     int32                  `protobuf:"varint,2,opt,name=instances,proto3" json:"instances,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// A fixed count, which turns autoscaling off. It must be zero if autoscaling is set.
+	Instances int32 `protobuf:"varint,2,opt,name=instances,proto3" json:"instances,omitempty"`
+	// Replaces the autoscaling settings.
+	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
+	// If nonzero, the request fails unless the service is at this generation.
+	ExpectedGeneration int32 `protobuf:"varint,56,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ScaleServiceRequest) Reset() {
@@ -2717,6 +2759,101 @@ func (x *ScaleServiceRequest) GetInstances() int32 {
 	return 0
 }
 
+func (x *ScaleServiceRequest) GetAutoscaling() *Autoscaling {
+	if x != nil {
+		return x.Autoscaling
+	}
+	return nil
+}
+
+func (x *ScaleServiceRequest) GetExpectedGeneration() int32 {
+	if x != nil {
+		return x.ExpectedGeneration
+	}
+	return 0
+}
+
+// Autoscaling lets the instance count follow demand.
+type Autoscaling struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With zero, the last instance stops after idle_timeout without demand.
+	MinInstances int32 `protobuf:"varint,1,opt,name=min_instances,json=minInstances,proto3" json:"min_instances,omitempty"`
+	MaxInstances int32 `protobuf:"varint,2,opt,name=max_instances,json=maxInstances,proto3" json:"max_instances,omitempty"`
+	// Concurrent requests per instance of a service. Zero means 70% of the concurrency limit.
+	TargetConcurrency int32 `protobuf:"varint,3,opt,name=target_concurrency,json=targetConcurrency,proto3" json:"target_concurrency,omitempty"`
+	// Unfinished tasks per instance of a worker pool. Zero means 10.
+	TargetBacklog int32 `protobuf:"varint,4,opt,name=target_backlog,json=targetBacklog,proto3" json:"target_backlog,omitempty"`
+	// Unset means five minutes.
+	IdleTimeout   *durationpb.Duration `protobuf:"bytes,5,opt,name=idle_timeout,json=idleTimeout,proto3" json:"idle_timeout,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Autoscaling) Reset() {
+	*x = Autoscaling{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Autoscaling) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Autoscaling) ProtoMessage() {}
+
+func (x *Autoscaling) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Autoscaling.ProtoReflect.Descriptor instead.
+func (*Autoscaling) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Autoscaling) GetMinInstances() int32 {
+	if x != nil {
+		return x.MinInstances
+	}
+	return 0
+}
+
+func (x *Autoscaling) GetMaxInstances() int32 {
+	if x != nil {
+		return x.MaxInstances
+	}
+	return 0
+}
+
+func (x *Autoscaling) GetTargetConcurrency() int32 {
+	if x != nil {
+		return x.TargetConcurrency
+	}
+	return 0
+}
+
+func (x *Autoscaling) GetTargetBacklog() int32 {
+	if x != nil {
+		return x.TargetBacklog
+	}
+	return 0
+}
+
+func (x *Autoscaling) GetIdleTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.IdleTimeout
+	}
+	return nil
+}
+
 type ScaleServiceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Generation    int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -2726,7 +2863,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2875,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[30]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2888,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ScaleServiceResponse) GetGeneration() int32 {
@@ -2770,7 +2907,7 @@ type RestartServiceRequest struct {
 
 func (x *RestartServiceRequest) Reset() {
 	*x = RestartServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +2919,7 @@ func (x *RestartServiceRequest) String() string {
 func (*RestartServiceRequest) ProtoMessage() {}
 
 func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[31]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +2932,7 @@ func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceRequest.ProtoReflect.Descriptor instead.
 func (*RestartServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestartServiceRequest) GetService() string {
@@ -2814,7 +2951,7 @@ type RestartServiceResponse struct {
 
 func (x *RestartServiceResponse) Reset() {
 	*x = RestartServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +2963,7 @@ func (x *RestartServiceResponse) String() string {
 func (*RestartServiceResponse) ProtoMessage() {}
 
 func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +2976,7 @@ func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceResponse.ProtoReflect.Descriptor instead.
 func (*RestartServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RestartServiceResponse) GetGeneration() int32 {
@@ -2858,7 +2995,7 @@ type DeleteServiceRequest struct {
 
 func (x *DeleteServiceRequest) Reset() {
 	*x = DeleteServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3007,7 @@ func (x *DeleteServiceRequest) String() string {
 func (*DeleteServiceRequest) ProtoMessage() {}
 
 func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3020,7 @@ func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteServiceRequest) GetService() string {
@@ -2902,7 +3039,7 @@ type DeleteServiceResponse struct {
 
 func (x *DeleteServiceResponse) Reset() {
 	*x = DeleteServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2914,7 +3051,7 @@ func (x *DeleteServiceResponse) String() string {
 func (*DeleteServiceResponse) ProtoMessage() {}
 
 func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2927,7 +3064,7 @@ func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DeleteServiceResponse) GetGeneration() int32 {
@@ -2952,7 +3089,7 @@ type SetTrafficRequest struct {
 
 func (x *SetTrafficRequest) Reset() {
 	*x = SetTrafficRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3101,7 @@ func (x *SetTrafficRequest) String() string {
 func (*SetTrafficRequest) ProtoMessage() {}
 
 func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3114,7 @@ func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SetTrafficRequest) GetService() string {
@@ -3017,7 +3154,7 @@ type SetTrafficResponse struct {
 
 func (x *SetTrafficResponse) Reset() {
 	*x = SetTrafficResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3166,7 @@ func (x *SetTrafficResponse) String() string {
 func (*SetTrafficResponse) ProtoMessage() {}
 
 func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3179,7 @@ func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetTrafficResponse) GetGeneration() int32 {
@@ -3069,7 +3206,7 @@ type RollbackServiceRequest struct {
 
 func (x *RollbackServiceRequest) Reset() {
 	*x = RollbackServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3218,7 @@ func (x *RollbackServiceRequest) String() string {
 func (*RollbackServiceRequest) ProtoMessage() {}
 
 func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3231,7 @@ func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
 func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RollbackServiceRequest) GetService() string {
@@ -3149,7 +3286,7 @@ type RollbackServiceResponse struct {
 
 func (x *RollbackServiceResponse) Reset() {
 	*x = RollbackServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3298,7 @@ func (x *RollbackServiceResponse) String() string {
 func (*RollbackServiceResponse) ProtoMessage() {}
 
 func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3311,7 @@ func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceResponse.ProtoReflect.Descriptor instead.
 func (*RollbackServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RollbackServiceResponse) GetGeneration() int32 {
@@ -3223,7 +3360,7 @@ type AbortServiceRequest struct {
 
 func (x *AbortServiceRequest) Reset() {
 	*x = AbortServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3372,7 @@ func (x *AbortServiceRequest) String() string {
 func (*AbortServiceRequest) ProtoMessage() {}
 
 func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3385,7 @@ func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceRequest.ProtoReflect.Descriptor instead.
 func (*AbortServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AbortServiceRequest) GetService() string {
@@ -3274,7 +3411,7 @@ type AbortServiceResponse struct {
 
 func (x *AbortServiceResponse) Reset() {
 	*x = AbortServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3423,7 @@ func (x *AbortServiceResponse) String() string {
 func (*AbortServiceResponse) ProtoMessage() {}
 
 func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3436,7 @@ func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceResponse.ProtoReflect.Descriptor instead.
 func (*AbortServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AbortServiceResponse) GetGeneration() int32 {
@@ -3320,7 +3457,7 @@ type RetryServiceRequest struct {
 
 func (x *RetryServiceRequest) Reset() {
 	*x = RetryServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3469,7 @@ func (x *RetryServiceRequest) String() string {
 func (*RetryServiceRequest) ProtoMessage() {}
 
 func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3482,7 @@ func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceRequest.ProtoReflect.Descriptor instead.
 func (*RetryServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RetryServiceRequest) GetService() string {
@@ -3371,7 +3508,7 @@ type RetryServiceResponse struct {
 
 func (x *RetryServiceResponse) Reset() {
 	*x = RetryServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3520,7 @@ func (x *RetryServiceResponse) String() string {
 func (*RetryServiceResponse) ProtoMessage() {}
 
 func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3533,7 @@ func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceResponse.ProtoReflect.Descriptor instead.
 func (*RetryServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RetryServiceResponse) GetGeneration() int32 {
@@ -3417,7 +3554,7 @@ type PauseServiceRequest struct {
 
 func (x *PauseServiceRequest) Reset() {
 	*x = PauseServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3566,7 @@ func (x *PauseServiceRequest) String() string {
 func (*PauseServiceRequest) ProtoMessage() {}
 
 func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3579,7 @@ func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceRequest.ProtoReflect.Descriptor instead.
 func (*PauseServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PauseServiceRequest) GetService() string {
@@ -3468,7 +3605,7 @@ type PauseServiceResponse struct {
 
 func (x *PauseServiceResponse) Reset() {
 	*x = PauseServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3617,7 @@ func (x *PauseServiceResponse) String() string {
 func (*PauseServiceResponse) ProtoMessage() {}
 
 func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3630,7 @@ func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceResponse.ProtoReflect.Descriptor instead.
 func (*PauseServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PauseServiceResponse) GetGeneration() int32 {
@@ -3514,7 +3651,7 @@ type ResumeServiceRequest struct {
 
 func (x *ResumeServiceRequest) Reset() {
 	*x = ResumeServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3663,7 @@ func (x *ResumeServiceRequest) String() string {
 func (*ResumeServiceRequest) ProtoMessage() {}
 
 func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3676,7 @@ func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceRequest.ProtoReflect.Descriptor instead.
 func (*ResumeServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ResumeServiceRequest) GetService() string {
@@ -3565,7 +3702,7 @@ type ResumeServiceResponse struct {
 
 func (x *ResumeServiceResponse) Reset() {
 	*x = ResumeServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3577,7 +3714,7 @@ func (x *ResumeServiceResponse) String() string {
 func (*ResumeServiceResponse) ProtoMessage() {}
 
 func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3590,7 +3727,7 @@ func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceResponse.ProtoReflect.Descriptor instead.
 func (*ResumeServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ResumeServiceResponse) GetGeneration() int32 {
@@ -3610,7 +3747,7 @@ type DeleteRevisionRequest struct {
 
 func (x *DeleteRevisionRequest) Reset() {
 	*x = DeleteRevisionRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3759,7 @@ func (x *DeleteRevisionRequest) String() string {
 func (*DeleteRevisionRequest) ProtoMessage() {}
 
 func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3772,7 @@ func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeleteRevisionRequest) GetService() string {
@@ -3660,7 +3797,7 @@ type DeleteRevisionResponse struct {
 
 func (x *DeleteRevisionResponse) Reset() {
 	*x = DeleteRevisionResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3809,7 @@ func (x *DeleteRevisionResponse) String() string {
 func (*DeleteRevisionResponse) ProtoMessage() {}
 
 func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3822,7 @@ func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 type ExplainServiceRequest struct {
@@ -3697,7 +3834,7 @@ type ExplainServiceRequest struct {
 
 func (x *ExplainServiceRequest) Reset() {
 	*x = ExplainServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3846,7 @@ func (x *ExplainServiceRequest) String() string {
 func (*ExplainServiceRequest) ProtoMessage() {}
 
 func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3859,7 @@ func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExplainServiceRequest) GetService() string {
@@ -3745,7 +3882,7 @@ type ExplainServiceResponse struct {
 
 func (x *ExplainServiceResponse) Reset() {
 	*x = ExplainServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3894,7 @@ func (x *ExplainServiceResponse) String() string {
 func (*ExplainServiceResponse) ProtoMessage() {}
 
 func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3907,7 @@ func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExplainServiceResponse) GetService() string {
@@ -3812,7 +3949,7 @@ type ExplainSection struct {
 
 func (x *ExplainSection) Reset() {
 	*x = ExplainSection{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3824,7 +3961,7 @@ func (x *ExplainSection) String() string {
 func (*ExplainSection) ProtoMessage() {}
 
 func (x *ExplainSection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3837,7 +3974,7 @@ func (x *ExplainSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainSection.ProtoReflect.Descriptor instead.
 func (*ExplainSection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExplainSection) GetTitle() string {
@@ -3864,7 +4001,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +4013,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +4026,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -3915,7 +4052,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4064,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4077,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -3967,7 +4104,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4116,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4129,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -4070,7 +4207,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4082,7 +4219,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4095,7 +4232,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -4158,7 +4295,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4170,7 +4307,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4183,7 +4320,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -4213,7 +4350,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +4362,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +4375,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -4282,7 +4419,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4294,7 +4431,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4307,7 +4444,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -4363,7 +4500,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4512,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4525,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -4421,7 +4558,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4433,7 +4570,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4446,7 +4583,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -4465,7 +4602,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4477,7 +4614,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4490,7 +4627,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -4509,7 +4646,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4521,7 +4658,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4534,7 +4671,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -4557,7 +4694,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4706,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4719,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -4616,7 +4753,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4628,7 +4765,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4641,7 +4778,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -4666,7 +4803,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4678,7 +4815,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4691,7 +4828,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 type ListGatewaysResponse struct {
@@ -4703,7 +4840,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +4852,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +4865,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -4761,7 +4898,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4773,7 +4910,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4786,7 +4923,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -4882,7 +5019,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4894,7 +5031,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4907,7 +5044,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -4925,7 +5062,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5074,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5087,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 type RetireHostRequest struct {
@@ -4962,7 +5099,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4974,7 +5111,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4987,7 +5124,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -5005,7 +5142,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5017,7 +5154,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5030,7 +5167,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 type DrainHostRequest struct {
@@ -5042,7 +5179,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5191,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5204,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -5087,7 +5224,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5236,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5249,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DrainHostResponse) GetDetail() *Condition {
@@ -5131,7 +5268,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5280,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5293,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -5174,7 +5311,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5186,7 +5323,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5199,7 +5336,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 type ListHostsRequest struct {
@@ -5210,7 +5347,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5359,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5372,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 type ListHostsResponse struct {
@@ -5249,7 +5386,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5398,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5411,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -5315,7 +5452,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5464,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5477,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HostStatus) GetName() string {
@@ -5428,7 +5565,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5440,7 +5577,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5453,7 +5590,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 type GetInfoResponse struct {
@@ -5473,7 +5610,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5622,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5635,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -5582,12 +5719,13 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\x97\x05\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xd3\x05\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
 	"\btemplate\x18\x03 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x1c\n" +
-	"\tinstances\x18\x04 \x01(\x05R\tinstances\x12\x1d\n" +
+	"\tinstances\x18\x04 \x01(\x05R\tinstances\x12:\n" +
+	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x05 \x03(\tR\thostNames\x12\x1d\n" +
 	"\n" +
@@ -5686,7 +5824,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06access\x18\r \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc7\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x06\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5694,7 +5832,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"generation\x12\x18\n" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x121\n" +
 	"\btemplate\x18\x04 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x1c\n" +
-	"\tinstances\x18\x05 \x01(\x05R\tinstances\x12\x1d\n" +
+	"\tinstances\x18\x05 \x01(\x05R\tinstances\x12:\n" +
+	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x06 \x03(\tR\thostNames\x124\n" +
 	"\atraffic\x18\a \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12-\n" +
@@ -5719,7 +5858,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xd2\t\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xc0\n" +
+	"\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5754,7 +5894,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05stops\x18\x17 \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\x12\x16\n" +
 	"\x06denied\x18\x18 \x01(\x05R\x06denied\x122\n" +
 	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12:\n" +
-	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\"\xdd\x01\n" +
+	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\x12:\n" +
+	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x120\n" +
+	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
@@ -5842,10 +5984,18 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x14ListRevisionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"R\n" +
 	"\x15ListRevisionsResponse\x129\n" +
-	"\trevisions\x18\x01 \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\"M\n" +
+	"\trevisions\x18\x01 \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\"\xba\x01\n" +
 	"\x13ScaleServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
-	"\tinstances\x18\x02 \x01(\x05R\tinstances\"6\n" +
+	"\tinstances\x18\x02 \x01(\x05R\tinstances\x12:\n" +
+	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x12/\n" +
+	"\x13expected_generation\x188 \x01(\x05R\x12expectedGeneration\"\xeb\x01\n" +
+	"\vAutoscaling\x12#\n" +
+	"\rmin_instances\x18\x01 \x01(\x05R\fminInstances\x12#\n" +
+	"\rmax_instances\x18\x02 \x01(\x05R\fmaxInstances\x12-\n" +
+	"\x12target_concurrency\x18\x03 \x01(\x05R\x11targetConcurrency\x12%\n" +
+	"\x0etarget_backlog\x18\x04 \x01(\x05R\rtargetBacklog\x12<\n" +
+	"\fidle_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vidleTimeout\"6\n" +
 	"\x14ScaleServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -6106,7 +6256,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -6139,207 +6289,214 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*ListRevisionsRequest)(nil),    // 28: fairlead.v1.ListRevisionsRequest
 	(*ListRevisionsResponse)(nil),   // 29: fairlead.v1.ListRevisionsResponse
 	(*ScaleServiceRequest)(nil),     // 30: fairlead.v1.ScaleServiceRequest
-	(*ScaleServiceResponse)(nil),    // 31: fairlead.v1.ScaleServiceResponse
-	(*RestartServiceRequest)(nil),   // 32: fairlead.v1.RestartServiceRequest
-	(*RestartServiceResponse)(nil),  // 33: fairlead.v1.RestartServiceResponse
-	(*DeleteServiceRequest)(nil),    // 34: fairlead.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),   // 35: fairlead.v1.DeleteServiceResponse
-	(*SetTrafficRequest)(nil),       // 36: fairlead.v1.SetTrafficRequest
-	(*SetTrafficResponse)(nil),      // 37: fairlead.v1.SetTrafficResponse
-	(*RollbackServiceRequest)(nil),  // 38: fairlead.v1.RollbackServiceRequest
-	(*RollbackServiceResponse)(nil), // 39: fairlead.v1.RollbackServiceResponse
-	(*AbortServiceRequest)(nil),     // 40: fairlead.v1.AbortServiceRequest
-	(*AbortServiceResponse)(nil),    // 41: fairlead.v1.AbortServiceResponse
-	(*RetryServiceRequest)(nil),     // 42: fairlead.v1.RetryServiceRequest
-	(*RetryServiceResponse)(nil),    // 43: fairlead.v1.RetryServiceResponse
-	(*PauseServiceRequest)(nil),     // 44: fairlead.v1.PauseServiceRequest
-	(*PauseServiceResponse)(nil),    // 45: fairlead.v1.PauseServiceResponse
-	(*ResumeServiceRequest)(nil),    // 46: fairlead.v1.ResumeServiceRequest
-	(*ResumeServiceResponse)(nil),   // 47: fairlead.v1.ResumeServiceResponse
-	(*DeleteRevisionRequest)(nil),   // 48: fairlead.v1.DeleteRevisionRequest
-	(*DeleteRevisionResponse)(nil),  // 49: fairlead.v1.DeleteRevisionResponse
-	(*ExplainServiceRequest)(nil),   // 50: fairlead.v1.ExplainServiceRequest
-	(*ExplainServiceResponse)(nil),  // 51: fairlead.v1.ExplainServiceResponse
-	(*ExplainSection)(nil),          // 52: fairlead.v1.ExplainSection
-	(*ListEventsRequest)(nil),       // 53: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 54: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 55: fairlead.v1.Event
-	(*StreamLogsRequest)(nil),       // 56: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 57: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 58: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 59: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 60: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 61: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 62: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 63: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 64: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 65: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 66: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 67: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 68: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 69: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 70: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 71: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 72: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 73: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 74: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 75: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 76: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 77: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 78: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 79: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 80: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 81: fairlead.v1.GetInfoResponse
-	nil,                             // 82: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 83: fairlead.v1.DeployRequest.LabelsEntry
-	nil,                             // 84: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 85: fairlead.v1.ServiceSummary.LabelsEntry
-	nil,                             // 86: fairlead.v1.Service.LabelsEntry
-	nil,                             // 87: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 88: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 89: fairlead.v1.Event.DetailsEntry
-	(*timestamppb.Timestamp)(nil),   // 90: google.protobuf.Timestamp
-	(*Template)(nil),                // 91: fairlead.v1.Template
-	(*durationpb.Duration)(nil),     // 92: google.protobuf.Duration
+	(*Autoscaling)(nil),             // 31: fairlead.v1.Autoscaling
+	(*ScaleServiceResponse)(nil),    // 32: fairlead.v1.ScaleServiceResponse
+	(*RestartServiceRequest)(nil),   // 33: fairlead.v1.RestartServiceRequest
+	(*RestartServiceResponse)(nil),  // 34: fairlead.v1.RestartServiceResponse
+	(*DeleteServiceRequest)(nil),    // 35: fairlead.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 36: fairlead.v1.DeleteServiceResponse
+	(*SetTrafficRequest)(nil),       // 37: fairlead.v1.SetTrafficRequest
+	(*SetTrafficResponse)(nil),      // 38: fairlead.v1.SetTrafficResponse
+	(*RollbackServiceRequest)(nil),  // 39: fairlead.v1.RollbackServiceRequest
+	(*RollbackServiceResponse)(nil), // 40: fairlead.v1.RollbackServiceResponse
+	(*AbortServiceRequest)(nil),     // 41: fairlead.v1.AbortServiceRequest
+	(*AbortServiceResponse)(nil),    // 42: fairlead.v1.AbortServiceResponse
+	(*RetryServiceRequest)(nil),     // 43: fairlead.v1.RetryServiceRequest
+	(*RetryServiceResponse)(nil),    // 44: fairlead.v1.RetryServiceResponse
+	(*PauseServiceRequest)(nil),     // 45: fairlead.v1.PauseServiceRequest
+	(*PauseServiceResponse)(nil),    // 46: fairlead.v1.PauseServiceResponse
+	(*ResumeServiceRequest)(nil),    // 47: fairlead.v1.ResumeServiceRequest
+	(*ResumeServiceResponse)(nil),   // 48: fairlead.v1.ResumeServiceResponse
+	(*DeleteRevisionRequest)(nil),   // 49: fairlead.v1.DeleteRevisionRequest
+	(*DeleteRevisionResponse)(nil),  // 50: fairlead.v1.DeleteRevisionResponse
+	(*ExplainServiceRequest)(nil),   // 51: fairlead.v1.ExplainServiceRequest
+	(*ExplainServiceResponse)(nil),  // 52: fairlead.v1.ExplainServiceResponse
+	(*ExplainSection)(nil),          // 53: fairlead.v1.ExplainSection
+	(*ListEventsRequest)(nil),       // 54: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 55: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 56: fairlead.v1.Event
+	(*StreamLogsRequest)(nil),       // 57: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 58: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 59: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 60: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 61: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 62: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 63: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 64: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 65: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 66: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 67: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 68: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 69: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 70: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 71: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 72: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 73: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 74: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 75: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 76: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 77: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 78: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 79: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 80: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 81: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 82: fairlead.v1.GetInfoResponse
+	nil,                             // 83: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 84: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 85: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 86: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 87: fairlead.v1.Service.LabelsEntry
+	nil,                             // 88: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 89: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 90: fairlead.v1.Event.DetailsEntry
+	(*timestamppb.Timestamp)(nil),   // 91: google.protobuf.Timestamp
+	(*Template)(nil),                // 92: fairlead.v1.Template
+	(*durationpb.Duration)(nil),     // 93: google.protobuf.Duration
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	82,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	90,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
-	90,  // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	91,  // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	16,  // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	83,  // 5: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	84,  // 6: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	1,   // 7: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
-	7,   // 8: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,   // 9: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	92,  // 10: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	90,  // 11: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	90,  // 12: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
-	21,  // 13: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
-	1,   // 14: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	15,  // 15: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
-	15,  // 16: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	14,  // 17: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	0,   // 18: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	13,  // 19: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	85,  // 20: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
-	1,   // 21: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
-	91,  // 22: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	16,  // 23: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	90,  // 24: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	86,  // 25: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	87,  // 26: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	1,   // 27: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	21,  // 28: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	22,  // 29: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	25,  // 30: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	26,  // 31: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	27,  // 32: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	27,  // 33: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 34: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	16,  // 35: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	90,  // 36: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20,  // 37: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 38: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	19,  // 39: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	2,   // 40: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	13,  // 41: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 42: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	92,  // 43: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24,  // 44: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23,  // 45: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	90,  // 46: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	92,  // 47: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	90,  // 48: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	90,  // 49: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25,  // 50: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	16,  // 51: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	88,  // 52: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,   // 53: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	52,  // 54: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13,  // 55: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 56: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	55,  // 57: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	90,  // 58: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	89,  // 59: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	90,  // 60: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	58,  // 61: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	90,  // 62: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	60,  // 63: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	92,  // 64: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	90,  // 65: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	68,  // 66: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	92,  // 67: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 68: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	79,  // 69: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 70: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	92,  // 71: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 72: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 73: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,   // 74: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,   // 75: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,   // 76: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11,  // 77: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17,  // 78: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28,  // 79: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30,  // 80: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	32,  // 81: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	34,  // 82: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	36,  // 83: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	38,  // 84: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	40,  // 85: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	42,  // 86: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	44,  // 87: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	46,  // 88: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	48,  // 89: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	50,  // 90: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	53,  // 91: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	56,  // 92: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	59,  // 93: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	62,  // 94: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	64,  // 95: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	66,  // 96: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	69,  // 97: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	77,  // 98: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	71,  // 99: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	73,  // 100: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	75,  // 101: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	80,  // 102: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,   // 103: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,   // 104: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10,  // 105: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12,  // 106: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18,  // 107: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29,  // 108: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	31,  // 109: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	33,  // 110: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	35,  // 111: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	37,  // 112: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	39,  // 113: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	41,  // 114: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	43,  // 115: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	45,  // 116: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	47,  // 117: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	49,  // 118: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	51,  // 119: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	54,  // 120: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	57,  // 121: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61,  // 122: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	63,  // 123: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	65,  // 124: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	67,  // 125: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	70,  // 126: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	78,  // 127: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	72,  // 128: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	74,  // 129: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	76,  // 130: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	81,  // 131: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	103, // [103:132] is the sub-list for method output_type
-	74,  // [74:103] is the sub-list for method input_type
-	74,  // [74:74] is the sub-list for extension type_name
-	74,  // [74:74] is the sub-list for extension extendee
-	0,   // [0:74] is the sub-list for field type_name
+	83,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	91,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	91,  // 2: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	92,  // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	31,  // 4: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	16,  // 5: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	84,  // 6: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	85,  // 7: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	1,   // 8: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
+	7,   // 9: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
+	8,   // 10: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	93,  // 11: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	91,  // 12: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	91,  // 13: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	21,  // 14: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
+	1,   // 15: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
+	15,  // 16: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
+	15,  // 17: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
+	14,  // 18: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	0,   // 19: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	13,  // 20: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	86,  // 21: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 22: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	92,  // 23: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	31,  // 24: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	16,  // 25: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 26: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	87,  // 27: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	88,  // 28: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	1,   // 29: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	21,  // 30: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	22,  // 31: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	25,  // 32: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	26,  // 33: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	27,  // 34: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	27,  // 35: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 36: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	16,  // 37: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	91,  // 38: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	20,  // 39: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 40: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	19,  // 41: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	2,   // 42: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	13,  // 43: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 44: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	31,  // 45: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 46: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	93,  // 47: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24,  // 48: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23,  // 49: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	91,  // 50: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	93,  // 51: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	91,  // 52: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	91,  // 53: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25,  // 54: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	31,  // 55: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	93,  // 56: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	16,  // 57: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	89,  // 58: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,   // 59: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	53,  // 60: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13,  // 61: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 62: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	56,  // 63: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	91,  // 64: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	90,  // 65: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	91,  // 66: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	59,  // 67: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	91,  // 68: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	61,  // 69: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	93,  // 70: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	91,  // 71: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	69,  // 72: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	93,  // 73: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 74: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	80,  // 75: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 76: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	93,  // 77: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 78: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 79: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,   // 80: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,   // 81: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,   // 82: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11,  // 83: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17,  // 84: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28,  // 85: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30,  // 86: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	33,  // 87: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	35,  // 88: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	37,  // 89: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	39,  // 90: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	41,  // 91: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	43,  // 92: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	45,  // 93: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	47,  // 94: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	49,  // 95: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	51,  // 96: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	54,  // 97: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	57,  // 98: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 99: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	63,  // 100: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	65,  // 101: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	67,  // 102: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	70,  // 103: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	78,  // 104: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	72,  // 105: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	74,  // 106: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	76,  // 107: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	81,  // 108: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,   // 109: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,   // 110: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10,  // 111: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12,  // 112: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18,  // 113: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29,  // 114: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	32,  // 115: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	34,  // 116: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	36,  // 117: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	38,  // 118: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	40,  // 119: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	42,  // 120: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	44,  // 121: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	46,  // 122: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	48,  // 123: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	50,  // 124: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	52,  // 125: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	55,  // 126: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	58,  // 127: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	62,  // 128: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	64,  // 129: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	66,  // 130: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	68,  // 131: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	71,  // 132: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	79,  // 133: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	73,  // 134: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	75,  // 135: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	77,  // 136: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	82,  // 137: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	109, // [109:138] is the sub-list for method output_type
+	80,  // [80:109] is the sub-list for method input_type
+	80,  // [80:80] is the sub-list for extension type_name
+	80,  // [80:80] is the sub-list for extension extendee
+	0,   // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -6348,7 +6505,7 @@ func file_fairlead_v1_operator_proto_init() {
 		return
 	}
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[58].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[59].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -6358,7 +6515,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   89,
+			NumMessages:   90,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -283,7 +283,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
-	c.Value.Instances = len(rev.Value.Slots)
+	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), ds.op.snapshot().Desired.Value.Autoscaling
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))

@@ -155,7 +155,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 		}
 	}
 	c := s.Catalog
-	c.Value.Instances = n
+	c.Value.Instances, c.Value.Autoscaling = n, s.EffectiveDesired().Autoscaling
 	r.SetText("saved the instance count")
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
 	return nil

@@ -15,10 +15,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Scale sets a service's instance count and returns the new generation.
-func (w *Writer) Scale(ctx context.Context, r Request, instances int) (int32, error) {
+// Scale sets either a service's fixed instance count or its autoscaling settings, and returns the new
+// generation.
+func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.Autoscaling) (int32, error) {
 	return w.update(ctx, r, "scale", func(c *change) (service.Desired, error) {
-		return c.oldState.Scale(instances, r.Author)
+		switch {
+		case !a.Enabled():
+			return c.oldState.Scale(instances, r.Author)
+		case instances != 0:
+			return service.Desired{}, service.ErrCountAndAutoscaling
+		}
+		return c.oldState.Autoscale(a, r.Author)
 	})
 }
 

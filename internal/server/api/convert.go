@@ -25,6 +25,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		Deleted:           d.Deleted,
 		Template:          servicepb.TemplateProto(d.Template),
 		Instances:         int32(d.Instances),
+		Autoscaling:       servicepb.AutoscalingProto(d.Autoscaling),
 		HostNames:         d.HostNames,
 		Labels:            d.Labels,
 		Annotations:       d.Annotations,

@@ -24,6 +24,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 			Template: servicepb.TemplateFromProto(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 			Labels: m.GetLabels(), Annotations: m.GetAnnotations(), ClusterLocal: m.GetClusterLocal(),
+			Autoscaling: servicepb.AutoscalingFromProto(m.GetAutoscaling()),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
 	}
@@ -75,7 +76,8 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 }
 
 func (a *serviceAPI) ScaleService(ctx context.Context, req *connect.Request[fairleadv1.ScaleServiceRequest]) (*connect.Response[fairleadv1.ScaleServiceResponse], error) {
-	generation, err := a.writer.Scale(ctx, desiredStateRequest(ctx, req.Msg), int(req.Msg.GetInstances()))
+	generation, err := a.writer.Scale(ctx, desiredStateRequest(ctx, req.Msg), int(req.Msg.GetInstances()),
+		servicepb.AutoscalingFromProto(req.Msg.GetAutoscaling()))
 	return respond(&fairleadv1.ScaleServiceResponse{Generation: generation}, err)
 }
 

@@ -28,6 +28,9 @@ func (d Desired) Validate() error {
 	if d.Deleted {
 		return nil
 	}
+	if err := d.Autoscaling.validate(d.Template); err != nil {
+		return err
+	}
 	// Zero instances are not supported: routes cannot fail requests immediately, so clients would wait
 	// until they time out.
 	if d.Instances < 1 || d.Instances > MaxInstances {

@@ -380,7 +380,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		}
 		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
 	}
-	if kinds[WorkScale] && len(kinds) == 1 && (c.Instances == 0 || c.Instances == d.Instances) {
+	if kinds[WorkScale] && len(kinds) == 1 && (c.Instances == 0 || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
 		return Desired{}, naming.Invalidf("set the instance count explicitly: fairlead scale "+d.Service+" N",
 			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
 	}
@@ -391,7 +391,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		next.Template, next.Force, next.PreviousSettings = latest.Template.clone(), latest.Force, nil
 	}
 	if kinds[WorkScale] && c.Instances > 0 {
-		next.Instances = c.Instances
+		next.Instances, next.Autoscaling = c.Instances, c.Autoscaling
 	}
 	if kinds[WorkTraffic] && len(c.Traffic) > 0 {
 		next.Traffic = c.trafficTargets()

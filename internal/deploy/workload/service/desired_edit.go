@@ -18,8 +18,10 @@ type Author struct {
 // DeployEdit is a complete deploy request, already merged with the current settings.
 type DeployEdit struct {
 	Template Template
-	// Instances is the instance count. Zero keeps the current count, or means 1 for a new service.
+	// At most one of Instances and Autoscaling is set. With neither, the service keeps its settings,
+	// and a new service gets one instance.
 	Instances           int
+	Autoscaling         Autoscaling
 	HostNames           []string
 	Labels, Annotations map[string]string
 	ClusterLocal        bool
@@ -54,8 +56,8 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
-	if request.Instances != 0 {
-		next.Instances = request.Instances
+	if err := next.applyScaling(request); err != nil {
+		return Desired{}, err
 	}
 	if request.Force != "" {
 		next.Force = request.Force
@@ -152,15 +154,9 @@ func (d *Desired) tagLatest(tag string) {
 	d.Traffic = targets
 }
 
-// Scale returns the next generation of d with n instances.
+// Scale returns the next generation of d with a fixed count of n instances.
 func (d Desired) Scale(n int, author Author) (Desired, error) {
-	next := d.nextGenerationSameRollout(author)
-	next.Instances = n
-	if d.PreviousSettings != nil {
-		before := *d.PreviousSettings
-		before.Instances, next.PreviousSettings = n, &before
-	}
-	return next, next.Validate()
+	return d.withScaling(n, Autoscaling{}, author)
 }
 
 // Restart returns the next generation of d, in which every instance is replaced.
@@ -219,6 +215,7 @@ func (d Desired) PinnedTrafficText() string {
 // Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {
 	Instances    int               `json:"instances"`
+	Autoscaling  Autoscaling       `json:"autoscaling,omitzero"`
 	HostNames    []string          `json:"hostNames,omitempty"`
 	Traffic      []Target          `json:"traffic,omitempty"`
 	Labels       map[string]string `json:"labels,omitempty"`
@@ -229,7 +226,7 @@ type Settings struct {
 func (d Desired) settings() *Settings {
 	return &Settings{
 		Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic),
-		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal,
+		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Autoscaling: d.Autoscaling,
 	}
 }
 
@@ -237,7 +234,7 @@ func (d Desired) settings() *Settings {
 func (d Desired) withSettings(s *Settings) Desired {
 	if s != nil {
 		d.Instances, d.HostNames, d.Traffic = s.Instances, slices.Clone(s.HostNames), slices.Clone(s.Traffic)
-		d.Labels, d.Annotations = s.Labels, s.Annotations
+		d.Labels, d.Annotations, d.Autoscaling = s.Labels, s.Annotations, s.Autoscaling
 		d.ClusterLocal = d.ClusterLocal || s.ClusterLocal // undoing a deploy never makes a service public
 	}
 	return d

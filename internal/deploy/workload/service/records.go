@@ -37,9 +37,11 @@ type Desired struct {
 	Generation int32  `json:"generation"`
 	// Deleted requests the service's deletion. The controller tears the service down, then removes this
 	// record unless it has changed meanwhile.
-	Deleted   bool     `json:"deleted,omitempty"`
-	Template  Template `json:"template"`
-	Instances int      `json:"instances"`
+	Deleted  bool     `json:"deleted,omitempty"`
+	Template Template `json:"template"`
+	// Instances is the fixed instance count. With Autoscaling, it is the minimum, but at least 1.
+	Instances   int         `json:"instances"`
+	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
 	// HostNames lists the service's DNS names in addition to NAME.localhost.
 	HostNames []string `json:"hostNames,omitempty"`
 	// Labels are published in the service's view. Annotations are only stored. The maps are shared
@@ -190,6 +192,8 @@ type Catalog struct {
 	// Instances is the instance count per serving revision after the last successful deploy or scale,
 	// or zero if unknown.
 	Instances int `json:"instances,omitempty"`
+	// Autoscaling holds the settings that were applied together with Instances.
+	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
 	// PastPrimaries lists the revisions that used to have the most traffic, newest first.

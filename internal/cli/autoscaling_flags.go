@@ -1,0 +1,47 @@
+package cli
+
+import (
+	"time"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// autoscalingFlags turn autoscaling on or change its settings. Omitted flags keep their values.
+type autoscalingFlags struct {
+	MinInstances      *int           `name:"min-instances" placeholder:"N" help:"Scale with demand, down to N instances. With 0, an idle service sleeps until its next request. Default: 0."`
+	MaxInstances      *int           `name:"max-instances" placeholder:"N" help:"Scale with demand, up to N instances. Default: 100."`
+	TargetConcurrency *int           `name:"target-concurrency" placeholder:"N" help:"Concurrent requests per instance that autoscaling aims for. Default: 70% of --concurrency."`
+	IdleTimeout       *time.Duration `name:"idle-timeout" placeholder:"DURATION" help:"How long the last instance runs without demand if --min-instances is 0. Default: 5m."`
+}
+
+func (f autoscalingFlags) given() bool { return f != autoscalingFlags{} }
+
+// check validates the flags locally. fixed is the instance count that was given, if any.
+func (f autoscalingFlags) check(fixed *int32) error {
+	switch {
+	case fixed != nil && f.given():
+		return service.ErrCountAndAutoscaling
+	case f.MaxInstances != nil && *f.MaxInstances < 1:
+		return errcode.New(errcode.Invalid, "set --max-instances to 1 or more", "invalid maximum instance count %d", *f.MaxInstances)
+	}
+	return nil
+}
+
+// apply returns the settings of base with the flags applied, or nil if no flag was given.
+func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscaling {
+	if !f.given() {
+		return nil
+	}
+	a := servicepb.AutoscalingFromProto(base.GetAutoscaling())
+	setIfGiven(&a.Min, f.MinInstances)
+	if a.Max == 0 {
+		a.Max = max(service.DefaultMaxInstances, a.Min)
+	}
+	setIfGiven(&a.Max, f.MaxInstances)
+	setIfGiven(&a.TargetConcurrency, f.TargetConcurrency)
+	setIfGiven(&a.IdleTimeout, f.IdleTimeout)
+	return servicepb.AutoscalingProto(a)
+}
