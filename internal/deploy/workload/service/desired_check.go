@@ -28,6 +28,9 @@ func (d Desired) Validate() error {
 	if d.Deleted {
 		return nil
 	}
+	if err := d.Autoscaling.validate(d.Template); err != nil {
+		return err
+	}
 	// Zero instances are not supported: routes cannot fail requests immediately, so clients would wait
 	// until they time out.
 	if d.Instances < 1 || d.Instances > MaxInstances {
@@ -84,7 +87,7 @@ func (d Desired) checkTrafficPercentsAndTags() error {
 
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
-	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
+	return cmp.Or(t.checkKind(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(), t.Resources.validate(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(), t.checkHandoverAndGroup())
 }
 
 func (t Template) checkCommand() error {
