@@ -15,6 +15,8 @@ type autoscalingFlags struct {
 	MaxInstances      *int           `name:"max-instances" placeholder:"N" help:"Scale with demand, up to N instances. Default: 100."`
 	TargetConcurrency *int           `name:"target-concurrency" placeholder:"N" help:"Concurrent requests per instance that autoscaling aims for. Default: 70% of --concurrency."`
 	IdleTimeout       *time.Duration `name:"idle-timeout" placeholder:"DURATION" help:"How long the last instance runs without demand if --min-instances is 0. Default: 5m."`
+
+	targetBacklog *int // a flag of the pool commands
 }
 
 func (f autoscalingFlags) given() bool { return f != autoscalingFlags{} }
@@ -42,6 +44,7 @@ func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscalin
 	}
 	setIfGiven(&a.Max, f.MaxInstances)
 	setIfGiven(&a.TargetConcurrency, f.TargetConcurrency)
+	setIfGiven(&a.TargetBacklog, f.targetBacklog)
 	setIfGiven(&a.IdleTimeout, f.IdleTimeout)
 	return servicepb.AutoscalingProto(a)
 }

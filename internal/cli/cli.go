@@ -64,6 +64,8 @@ type commands struct {
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
 	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
 
+	Pool poolCmd `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
+
 	Get       getCmd       `cmd:"" group:"Inspect" help:"List services, or show one service's configuration."`
 	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show a service's rollout, traffic and instances."`
 	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service or an instance."`
@@ -292,7 +294,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "gateway": "gateways", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

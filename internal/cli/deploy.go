@@ -43,6 +43,15 @@ type deployCmd struct {
 	Tag       string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
 	Force     bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
 	waitFlags `group:"Rollout"`
+
+	pool *poolSettings // set by `fairlead pool deploy`
+}
+
+func (cmd *deployCmd) kind() service.WorkloadKind {
+	if cmd.pool != nil {
+		return service.PoolWorkload
+	}
+	return service.ServiceWorkload
 }
 
 // Run uploads the program, submits the deploy and waits for the rollout. The deploy is rejected if
@@ -59,6 +68,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	var notice strings.Builder // printed only if the deploy is accepted
 	base, err := c.baseSettings(cl, cmd.Name, &notice)
 	if err != nil {
+		return err
+	}
+	if err := checkKind(base, cmd.kind(), "deploy"); err != nil {
 		return err
 	}
 	req, err := cmd.prepareRequest(c, cl, base)
@@ -118,9 +130,9 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 		return err
 	}
 	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
-		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
+		return errcode.New(errcode.Invalid, fmt.Sprintf("%s %s -- %s", cmd.kind().Command("deploy"), cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
 	}
-	if cmd.Instances != nil && *cmd.Instances < 1 {
+	if cmd.Instances != nil && *cmd.Instances < 1 && cmd.pool == nil {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
 	for _, label := range cmd.Label {
@@ -174,6 +186,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 	}
 	setIfGiven(&req.Instances, cmd.Instances)
+	req.ZeroInstances = cmd.Instances != nil && *cmd.Instances == 0
 	req.Autoscaling = cmd.Autoscaling.apply(base)
 	if cmd.HostName != nil {
 		req.HostNames = nonEmpty(cmd.HostName)
@@ -188,6 +201,9 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 // editTemplate applies the flags to t and validates it. It returns the executable to upload, if any.
 func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executable *artifact, err error) {
 	t.Metadata.Name = "" // a name belongs to one revision
+	if t.Kind = cmd.kind(); cmd.pool != nil {
+		setIfGiven(&t.Queue, cmd.pool.queue)
+	}
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))

@@ -91,5 +91,6 @@ func urlText(s serviceAccess) string {
 		exposure.ReasonClusterLocal:     "(cluster-local)",
 		exposure.ReasonCallerRestricted: "(restricted)",
 		exposure.ReasonTCP:              "(tcp)",
+		exposure.ReasonPool:             "(pool)",
 	}[alert.Reason(s.GetAccess().GetReason())], "-")
 }

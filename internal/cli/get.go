@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
@@ -112,7 +113,7 @@ func (inv *invocation) listServices(cl *client, terms []string) error {
 // printService prints a service's desired state.
 func (p *printer) printService(s *fairleadv1.Service) {
 	rows := append([][2]string{
-		{"service", s.GetService()},
+		{service.WorkloadKind(s.GetTemplate().GetKind()).Noun(), s.GetService()},
 		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetUpdatedBy()), formatTime(s.GetUpdatedAt()))},
 	}, manifest.Fields(s)...)
 	if s.GetDeleted() {

@@ -1,7 +1,10 @@
 package cli
 
 import (
+	"cmp"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -14,7 +17,11 @@ type scaleCmd struct {
 }
 
 func (cmd *scaleCmd) Run(c *invocation, cl *client) error {
-	if err := cmd.Autoscaling.check(cmd.Instances); err != nil {
+	return cmd.run(c, cl, service.ServiceWorkload)
+}
+
+func (cmd *scaleCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
+	if err := cmp.Or(cmd.Autoscaling.check(cmd.Instances), c.requireKind(cl, cmd.Name, kind, "scale")); err != nil {
 		return err
 	}
 	req := &fairleadv1.ScaleServiceRequest{Service: cmd.Name}
@@ -39,6 +46,13 @@ type restartCmd struct {
 }
 
 func (cmd *restartCmd) Run(c *invocation, cl *client) error {
+	return cmd.run(c, cl, service.ServiceWorkload)
+}
+
+func (cmd *restartCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
+	if err := c.requireKind(cl, cmd.Name, kind, "restart"); err != nil {
+		return err
+	}
 	req := &fairleadv1.RestartServiceRequest{Service: cmd.Name}
 	return submitAndWait(c, cl, cl.RestartService, req, operation{service: cmd.Name, verb: "restart", wait: cmd.waitFlags})
 }
@@ -50,6 +64,13 @@ type deleteCmd struct {
 }
 
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
+	return cmd.run(c, cl, service.ServiceWorkload)
+}
+
+func (cmd *deleteCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
+	if err := c.requireKind(cl, cmd.Name, kind, "delete"); err != nil {
+		return err
+	}
 	if cmd.Revision != "" {
 		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
 		return callAndPrint(c, cl.DeleteRevision, req, func(*fairleadv1.DeleteRevisionResponse) {

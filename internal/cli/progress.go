@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -276,6 +277,9 @@ func (inv *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve. For a service that is not public, it prints the reason instead.
 func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
+	if s.GetAccess().GetReason() == string(exposure.ReasonPool) {
+		return
+	}
 	url := s.GetUrl()
 	if url == "" {
 		inv.out.line("%s", s.GetAccess().GetMessage())

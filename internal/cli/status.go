@@ -23,7 +23,12 @@ func (cmd *statusCmd) Run(c *invocation, cl *client) error {
 }
 
 func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
-	p.line("%s  %s", s.GetService(), cmp.Or(s.GetUrl(), s.GetAccess().GetMessage()))
+	pool := s.GetKind() == string(service.PoolWorkload)
+	if pool {
+		p.line("%s  worker pool", s.GetService())
+	} else {
+		p.line("%s  %s", s.GetService(), cmp.Or(s.GetUrl(), s.GetAccess().GetMessage()))
+	}
 	if len(s.GetHostNames()) > 1 {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
@@ -42,20 +47,10 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	if s.GetPaused() {
 		p.line("%s         to resume: fairlead rollout resume %s", p.colorize(red, "paused"), s.GetService())
 	}
-	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
-	if s.GetPinned() {
-		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
-	}
-	if s.GetWarm() != "" {
-		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
-	}
-	p.printRoutes(s.GetRoutes(), s.GetService())
-	p.printStrandedCredits(s.GetMissingCredits())
-	if s.GetView() != "" {
-		p.line("endpoints      version %s, %s", versionCounter(s.GetView()), viewSubscribersText(s.GetSubscribers()))
-	}
-	if n := s.GetDenied(); n > 0 {
-		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
+	if pool {
+		p.printPoolStatus(s)
+	} else {
+		p.printTraffic(s)
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
@@ -81,7 +76,26 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	if len(s.GetInstances()) > 0 {
 		p.line("")
-		p.printInstances(s.GetInstances())
+		p.printInstances(s.GetInstances(), !pool)
+	}
+}
+
+// printTraffic prints the status lines on a service's traffic, gateways and clients.
+func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
+	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
+	if s.GetPinned() {
+		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
+	}
+	if s.GetWarm() != "" {
+		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
+	}
+	p.printRoutes(s.GetRoutes(), s.GetService())
+	p.printStrandedCredits(s.GetMissingCredits())
+	if s.GetView() != "" {
+		p.line("endpoints      version %s, %s", versionCounter(s.GetView()), viewSubscribersText(s.GetSubscribers()))
+	}
+	if n := s.GetDenied(); n > 0 {
+		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
 	}
 }
 
@@ -202,7 +216,7 @@ func shortDigest(digest string) string {
 	return hex[:12]
 }
 
-func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus) {
+func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus, withVerdict bool) {
 	var rows [][]string
 	for _, i := range instances {
 		detail := i.GetDetail()
@@ -214,7 +228,14 @@ func (p *printer) printInstances(instances []*fairleadv1.InstanceStatus) {
 			i.GetHost() + "/" + i.GetZone(), i.GetEligibility(), detail,
 		})
 	}
-	p.printTable("INSTANCE SLOT STATE PID RESTARTS HOST/ZONE VERDICT DETAIL", rows)
+	header := "INSTANCE SLOT STATE PID RESTARTS HOST/ZONE VERDICT DETAIL"
+	if !withVerdict {
+		header = strings.Replace(header, " VERDICT", "", 1)
+		for i, row := range rows {
+			rows[i] = slices.Delete(row, len(row)-2, len(row)-1)
+		}
+	}
+	p.printTable(header, rows)
 }
 
 func alertText(a *fairleadv1.Condition) string {

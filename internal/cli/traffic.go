@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -61,8 +62,15 @@ type rollbackCmd struct {
 	waitFlags
 }
 
-// Run prints the revision that a rollback would restore, then rolls back unless --dry-run is set.
 func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
+	return cmd.run(c, cl, service.ServiceWorkload)
+}
+
+// run prints the revision that a rollback would restore, then rolls back unless --dry-run is set.
+func (cmd *rollbackCmd) run(c *invocation, cl *client, kind service.WorkloadKind) error {
+	if err := c.requireKind(cl, cmd.Name, kind, "rollback"); err != nil {
+		return err
+	}
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
 	if err != nil {
@@ -71,7 +79,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	if cmd.DryRun && !c.out.isTable() {
 		return c.out.printProto(choice.Msg)
 	}
-	c.printRollbackPlan(cmd.Name, choice.Msg)
+	c.printRollbackPlan(cmd.Name, kind, choice.Msg)
 	if cmd.DryRun {
 		return nil
 	}
@@ -82,11 +90,15 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }
 
-func (inv *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
+func (inv *invocation) printRollbackPlan(name string, kind service.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
 	sanitizeFields(choice)
 	out := inv.out
 	if !out.isTable() { // keep stdout machine-readable
 		out = &printer{Writer: inv.env.Stderr}
+	}
+	if kind == service.PoolWorkload {
+		out.line("Rollback target for %s is %s: %s", name, choice.GetRevision(), choice.GetReason())
+		return
 	}
 	plan := "the revision will be started before traffic moves"
 	if choice.GetWarm() {

@@ -257,7 +257,9 @@ type DeployRequest struct {
 	Labels      map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,13,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Hides the service from the gateways' public listeners.
-	ClusterLocal  bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
+	ClusterLocal bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
+	// Sets a worker pool's instance count to zero, which the instances field cannot express.
+	ZeroInstances bool `protobuf:"varint,50,opt,name=zero_instances,json=zeroInstances,proto3" json:"zero_instances,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +388,13 @@ func (x *DeployRequest) GetAnnotations() map[string]string {
 func (x *DeployRequest) GetClusterLocal() bool {
 	if x != nil {
 		return x.ClusterLocal
+	}
+	return false
+}
+
+func (x *DeployRequest) GetZeroInstances() bool {
+	if x != nil {
+		return x.ZeroInstances
 	}
 	return false
 }
@@ -1127,6 +1136,8 @@ type ServiceSummary struct {
 	Source        string            `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
 	Labels        map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Access        *Condition        `protobuf:"bytes,13,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	Kind          string            `protobuf:"bytes,50,opt,name=kind,proto3" json:"kind,omitempty"`     // Either pool, or empty for a service.
+	Queue         string            `protobuf:"bytes,51,opt,name=queue,proto3" json:"queue,omitempty"`   // The queue of a pool's active revision, if any.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1240,20 @@ func (x *ServiceSummary) GetAccess() *Condition {
 		return x.Access
 	}
 	return nil
+}
+
+func (x *ServiceSummary) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ServiceSummary) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
 }
 
 // Service is the desired state of a service.
@@ -1504,6 +1529,8 @@ type GetStatusResponse struct {
 	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"` // The last generation that was applied.
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
 	Access             *Condition             `protobuf:"bytes,31,opt,name=access,proto3" json:"access,omitempty"` // How the service can be reached through gateways.
+	Kind               string                 `protobuf:"bytes,50,opt,name=kind,proto3" json:"kind,omitempty"`     // Either pool, or empty for a service.
+	Queue              string                 `protobuf:"bytes,51,opt,name=queue,proto3" json:"queue,omitempty"`   // The queue of a pool's active revision, if any.
 	// The traffic split committed to the catalog.
 	Traffic    []*TrafficShare   `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	Routes     *RoutesStatus     `protobuf:"bytes,6,opt,name=routes,proto3" json:"routes,omitempty"`
@@ -1608,6 +1635,20 @@ func (x *GetStatusResponse) GetAccess() *Condition {
 		return x.Access
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *GetStatusResponse) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
 }
 
 func (x *GetStatusResponse) GetTraffic() []*TrafficShare {
@@ -5719,7 +5760,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xd3\x05\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xfa\x05\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -5738,7 +5779,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12>\n" +
 	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12M\n" +
 	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryR\vannotations\x12#\n" +
-	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x1a9\n" +
+	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12%\n" +
+	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -5807,7 +5849,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tunhealthy\x18\x05 \x01(\x05R\tunhealthy\x12 \n" +
 	"\vunreachable\x18\x06 \x01(\x05R\vunreachable\x12\x18\n" +
 	"\apending\x18\a \x01(\x05R\apending\x12+\n" +
-	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\xbb\x03\n" +
+	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\xe5\x03\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5821,7 +5863,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\arollout\x18\v \x01(\tR\arollout\x12\x16\n" +
 	"\x06source\x18\t \x01(\tR\x06source\x12?\n" +
 	"\x06labels\x18\f \x03(\v2'.fairlead.v1.ServiceSummary.LabelsEntryR\x06labels\x12.\n" +
-	"\x06access\x18\r \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x1a9\n" +
+	"\x06access\x18\r \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12\x12\n" +
+	"\x04kind\x182 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05queue\x183 \x01(\tR\x05queue\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x06\n" +
@@ -5858,7 +5902,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xc0\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xea\n" +
 	"\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
@@ -5867,7 +5911,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"generation\x12/\n" +
 	"\x13observed_generation\x18\x03 \x01(\x05R\x12observedGeneration\x12\x10\n" +
 	"\x03url\x18\x04 \x01(\tR\x03url\x12.\n" +
-	"\x06access\x18\x1f \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x123\n" +
+	"\x06access\x18\x1f \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12\x12\n" +
+	"\x04kind\x182 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05queue\x183 \x01(\tR\x05queue\x123\n" +
 	"\atraffic\x18\x05 \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x121\n" +
 	"\x06routes\x18\x06 \x01(\v2\x19.fairlead.v1.RoutesStatusR\x06routes\x129\n" +
 	"\trevisions\x18\a \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\x129\n" +

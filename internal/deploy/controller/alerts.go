@@ -46,11 +46,14 @@ func (c *Controller) Alerts() []alert.Alert {
 }
 
 // ServiceAlerts returns the active alerts of one service.
-func (c *Controller) ServiceAlerts(name string) []alert.Alert {
+func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
 	if message := c.NeedsOperator(name); message != "" {
-		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
+		out = []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
 	}
-	return nil
+	if t := c.currentTerm(); t != nil && t.cache.snapshot(name).IsPool() {
+		out = append(out, t.cache.snapshot(name).PoolAlerts(t.cluster.clusterState())...)
+	}
+	return out
 }
 
 // details holds the machine-readable fields of an alert or step result, such as "host".

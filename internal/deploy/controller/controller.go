@@ -185,7 +185,9 @@ func (c *Controller) RoutingStatuses(extraServices []string, subscribers func(se
 		all[name] = &service.Snapshot{Service: name}
 	}
 	for _, s := range t.cache.serviceSnapshots() {
-		all[s.Service] = s
+		if !s.IsPool() {
+			all[s.Service] = s
+		}
 	}
 	w := t.cluster.clusterState()
 	out := make([]routing.Status, 0, len(all))

@@ -243,7 +243,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	acks, err := ds.publisher.awaitPropagation(ctx, r)
-	if err != nil {
+	if err != nil || s.IsPool() {
 		return err
 	}
 	text := service.RouteText(route)
@@ -258,7 +258,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, route, err := desiredRoutes(s, r.Record.Subject)
-	return err == nil && s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route), err
+	return err == nil && s.Publishes(route), err
 }
 
 // finalize completes a deploy by recording the new revision and its traffic split in the catalog. It
@@ -269,7 +269,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !routetable.SameRouting(s.Routes.Value.Current, route) {
+	if !s.Publishes(route) {
 		if err := ds.publisher.publish(ctx, r, route); err != nil {
 			return err
 		}
@@ -285,7 +285,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), ds.op.snapshot().Desired.Value.Autoscaling
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
-	reportServing(r, c.Value)
+	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }

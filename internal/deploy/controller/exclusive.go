@@ -91,7 +91,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
+	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, primary, reason)
 		if err != nil {
@@ -121,7 +121,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if queued := service.WithQueueing(s.AppliedRoute()); !routetable.SameRouting(s.Routes.Value.Current, queued) {
+	if queued := service.WithQueueing(s.AppliedRoute()); !s.Publishes(queued) {
 		if _, err := h.op.commit(ctx, useReservedSpace{}, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}

@@ -19,6 +19,7 @@ type metrics struct {
 	sagaFailures     *prometheus.CounterVec
 	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
 	unreachableHosts prometheus.Gauge
+	crashingPools    prometheus.Gauge
 }
 
 func newMetrics(r *prometheus.Registry) *metrics {
@@ -45,10 +46,11 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
+		crashingPools:    gauge("crash_looping_pools", "Worker pools with an instance that keeps exiting."),
 	}
 	if r != nil {
 		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
-		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts)
+		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.crashingPools)
 	}
 	return m
 }
@@ -57,6 +59,7 @@ func (m *metrics) setLeader(isLeader bool) {
 	m.isLeader.Set(0)
 	m.failedReleases.Set(0)
 	m.unreachableHosts.Set(0)
+	m.crashingPools.Set(0)
 	if isLeader {
 		m.isLeader.Set(1)
 	}

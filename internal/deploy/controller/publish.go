@@ -17,7 +17,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// publisher stores a service's routes and waits for gateways and discovery to apply them.
+// publisher stores a service's routes and waits for gateways and discovery to apply them. For a
+// pool, which has no routes, its methods do nothing.
 type publisher struct {
 	op         *operation
 	leadership *leader.Term
@@ -40,7 +41,7 @@ func (p *publisher) routesWrite(s *service.Snapshot, route routetable.Route, sag
 // route would send requests to a revision with no live instance.
 func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.Route) error {
 	s := p.op.snapshot()
-	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SameRouting(s.Routes.Value.Current, route) {
+	if !s.Routes.Value.Withheld && s.Publishes(route) {
 		return nil
 	}
 	if rev := s.UnavailableRevision(route, p.op.clusterState()); rev != "" {
@@ -61,6 +62,9 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, route routetable.R
 // must do so. If r is nil, an abort or a newer request cannot interrupt the wait.
 func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	var last service.AckStatus
+	if p.op.snapshot().IsPool() {
+		return last, nil
+	}
 	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
 		if len(last.Rejected) > 0 {
@@ -83,7 +87,7 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 // awaitPropagation waits until both the gateways and the service's view have the current routes.
 func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	acks, err := p.awaitAcks(ctx, r)
-	if err != nil {
+	if err != nil || p.op.snapshot().IsPool() {
 		return acks, err
 	}
 	reason := ""
@@ -111,6 +115,9 @@ func formatRejections(reasonByGateway map[string]string) string {
 // the gateways. It runs after failures, so newer requests do not interrupt it.
 func (p *publisher) revert(ctx context.Context, reason string) error {
 	s := p.op.snapshot()
+	if s.IsPool() {
+		return nil
+	}
 	want := s.AppliedRoute()
 	published := s.Routes.Value.Current
 	if !s.Routes.Exists() {
@@ -134,6 +141,9 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 // awaitAcks, it succeeds if no gateway is reachable. That is safe because instances keep running
 // while an unreachable gateway may route to them.
 func (p *publisher) awaitReachableAcks(ctx context.Context) error {
+	if p.op.snapshot().IsPool() {
+		return nil
+	}
 	var last service.AckStatus
 	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {
 		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
@@ -168,7 +178,7 @@ func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 func (p *publisher) unreachableGateways() []string {
 	var out []string
 	for _, g := range p.op.cluster.knownGateways() {
-		if g.Stale() {
+		if g.Stale() && !p.op.snapshot().IsPool() {
 			out = append(out, g.Name)
 		}
 	}

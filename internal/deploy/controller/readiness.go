@@ -67,6 +67,9 @@ func newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen
 // predate restart request number minRestartGen are ignored.
 func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
 	w := newReadyTracker(rd.minReady, rev, minRestartGen)
+	if !rev.Template.HasPort() {
+		return w // discovery does not track it, so its host's checks decide
+	}
 	w.unhealthyReasons = map[string]string{}
 	w.isHealthUnknown = func(instance string) bool {
 		v := rd.verdicts.Lookup(rev.Service, instance)

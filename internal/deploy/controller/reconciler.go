@@ -58,6 +58,7 @@ func (r *reconciler) run(ctx context.Context) {
 			r.feed.retryDeferredSend()
 			r.reportFailures()
 			r.updateFailedReleasesGauge()
+			r.updatePoolsGauge()
 		case <-ctx.Done():
 			return
 		}

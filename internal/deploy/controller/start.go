@@ -156,7 +156,10 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 }
 
 func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
-	hostNames := st.op.snapshot().ProbeHostNames()
+	var hostNames []string
+	if rev.Template.HasPort() {
+		hostNames = st.op.snapshot().ProbeHostNames()
+	}
 	return forEachParallel(slots, func(s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)
 		a.ProbeHostNames = hostNames

@@ -63,7 +63,7 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 			ids = append(ids, i.ID)
 		}
 	}
-	if len(ids) == 0 {
+	if len(ids) == 0 || st.op.snapshot().IsPool() { // a pool has no view
 		return nil
 	}
 	stop := service.PendingStop{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawTimeout)}

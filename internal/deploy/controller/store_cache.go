@@ -334,6 +334,12 @@ func (sc *storeCache) isHostExcludedLocked(host string) bool {
 	return sc.hosts[host].Value.Retired || sc.revokedHosts[host]
 }
 
+func (sc *storeCache) isHostExcluded(host string) bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.isHostExcludedLocked(host)
+}
+
 func (sc *storeCache) copyRevokedHosts() map[string]bool {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -388,11 +394,7 @@ func (s State) StoppingSlots(service string) (slots []string) {
 }
 
 // IsHostExcluded reports whether the host is barred from traffic because it was revoked or retired.
-func (s State) IsHostExcluded(host string) bool {
-	s.cache.mu.Lock()
-	defer s.cache.mu.Unlock()
-	return s.cache.isHostExcludedLocked(host)
-}
+func (s State) IsHostExcluded(host string) bool { return s.cache.isHostExcluded(host) }
 
 // HasInstancesOnExcludedHosts reports whether a revision in the service's routes still has an
 // instance on a revoked or retired host. A change in the result also triggers RoutesChanged.

@@ -74,7 +74,7 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 		}
 		stopTime = max(stopTime, rev.Template.StopTime())
 		n += len(rev.Slots)
-		if err := t.stopper.stopWhenUnrouted(ctx, r, rev.Name, "service deleted"); err != nil {
+		if err := t.stopper.stopWhenUnrouted(ctx, r, rev.Name, rev.Template.Kind.Noun()+" deleted"); err != nil {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	r.SetText("deleted the service's revisions and history (%s)", plural(n, "record"))
+	r.SetText("deleted the %s's revisions and history (%s)", t.op.snapshot().Desired.Value.Template.Kind.Noun(), plural(n, "record"))
 	return nil
 }
 

@@ -9,7 +9,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
-	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
 // trafficSaga moves traffic or host names between existing revisions. If none of them has to be
@@ -48,6 +47,10 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
+	if s.IsPool() {
+		r.SetText("%s is ready", s.EffectiveLatestRevision())
+		return nil
+	}
 	if started == 0 {
 		r.SetText("the revisions that will receive traffic are already running")
 		return nil
@@ -73,7 +76,7 @@ func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	acks, err := t.publisher.awaitPropagation(ctx, r)
-	if err != nil {
+	if err != nil || s.IsPool() {
 		return err
 	}
 	r.SetText("%s; %s", service.RouteText(route), acks.Text())
@@ -84,7 +87,7 @@ func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 func (t *trafficSaga) verifyRoutes(_ context.Context, _ *saga.Run) (bool, error) {
 	s := t.op.snapshot()
 	_, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
-	return err == nil && routetable.SameRouting(s.Routes.Value.Current, route), err
+	return err == nil && s.Publishes(route), err
 }
 
 func (t *trafficSaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) error {
@@ -103,25 +106,29 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !routetable.SameRouting(s.Routes.Value.Current, route) {
+	if !s.Publishes(route) {
 		return fmt.Errorf("%w: the published routes no longer match the desired traffic", saga.ErrSuperseded)
 	}
 	c := s.Catalog
 	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.rollbackWindow)
 	c.Value.HostNames = s.DesiredFor(latest).AllHostNames()
 	r.Stage(putCatalog(c), requireUnchanged(service.KindRoutes, t.op.service, s.Routes), requireUnchanged(service.KindDesired, t.op.service, s.Desired))
-	reportServing(r, c.Value)
+	if rev := s.Revision(latest); s.IsPool() && rev.Value.State != service.RevisionServing { // it needed no instances
+		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
+		r.Stage(putRevision(rev))
+	}
+	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
 	return nil
 }
 
 // reportServing records the revisions that receive traffic as the result of the current step.
-func reportServing(r *saga.Run, c service.Catalog) {
+func reportServing(r *saga.Run, c service.Catalog, kind service.WorkloadKind) {
 	var serving []string
 	for _, p := range c.Traffic {
 		if p.Percent > 0 {
 			serving = append(serving, p.Revision)
 		}
 	}
-	r.SetText("%s", c.TrafficSummary())
+	r.SetText("%s", c.Summary(kind))
 	r.SetDetails(details{"serving": strings.Join(serving, ", ")})
 }

@@ -97,7 +97,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := w.commit(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx)...), "\n")}, nil
+	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
 }
 
 // startChange begins an update by reading the service's desired state. It returns a conflict unless
@@ -145,7 +145,7 @@ func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == ""
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired) []string {
 	var notes []string
-	if pinned := d.PinnedTrafficText(); pinned != "" {
+	if pinned := d.PinnedTrafficText(); pinned != "" && !d.IsPool() {
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	if usesHostDir(d.Template) {

@@ -74,6 +74,9 @@ func (w *Writer) changeExposure(
 		if s.Desired.Value.Deleted {
 			return errcode.New(errcode.Conflict, "", "service %s is being deleted", r.Service)
 		}
+		if err := s.Desired.Value.RequirePort("port to expose"); err != nil {
+			return err
+		}
 		var tx records.Tx
 		tx.RequireVersion(service.KindDesired, r.Service, s.Desired.Version)
 		if err := stage(&tx, s, ix); err != nil {

@@ -44,7 +44,7 @@ func (e *explainer) actions() (out alert.List) {
 			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
 		}
 	}
-	if d.PinnedTrafficText() != "" && !d.Deleted {
+	if d.PinnedTrafficText() != "" && !d.Deleted && !d.IsPool() {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
 			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
@@ -65,6 +65,9 @@ func (e *explainer) orphanedRouteAlerts() (out alert.List) {
 
 // restartAdvice reports a revision's instances that keep restarting, or that may need a restart.
 func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
+	if !r.Template.HasPort() {
+		return nil // a pool's crash loop is one of its alerts
+	}
 	count := map[service.InstanceHealth]int{}
 	for _, slot := range r.Slots {
 		count[r.SlotHealth(slot, e.cluster, e.Verdicts)]++

@@ -19,6 +19,9 @@ func (e *explainer) warnIfNotLeader() (out alert.List) {
 }
 
 func (e *explainer) describeGateways() (out alert.List) {
+	if e.stored.IsPool() {
+		return nil
+	}
 	out = e.warnIfNotLeader()
 	for _, g := range e.cluster.Gateways {
 		out = append(out, e.describeGateway(g)...)

@@ -70,7 +70,7 @@ func (e *explainer) unreachableHostAlerts() (out alert.List) {
 
 // routeDifferences explains any mismatch between the published routes and those in the catalog.
 func (e *explainer) routeDifferences() (out alert.List) {
-	if !e.stored.Catalog.Exists() || !e.stored.Routes.Exists() {
+	if !e.stored.Catalog.Exists() || !e.stored.Routes.Exists() || e.stored.IsPool() {
 		return nil
 	}
 	published, want := e.stored.Routes.Value.Current, e.stored.AppliedRoute()

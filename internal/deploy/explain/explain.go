@@ -46,6 +46,7 @@ func Explain(input Input) Report {
 		{"desired", e.describeDesiredState()},
 		{"rollout", e.describeSagas()},
 		{"applied", e.describeCatalog()},
+		{"queue", e.describePoolQueue()},
 		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
 		{"gateways", e.describeGateways()},
 		{"processes", e.describeProcesses()},
@@ -80,6 +81,9 @@ func newExplainer(input Input) *explainer {
 	w.WarmExpired = func(string) bool { return false }
 	w.StrayDuration = func(string) time.Duration { return 0 }
 	w.ExitsToRecord = func(string, int) int { return 0 }
+	if input.Snapshot.IsPool() {
+		w.Gateways = nil
+	}
 	e := &explainer{Input: input, stored: input.Snapshot, cluster: &w}
 	for _, r := range e.stored.Sagas {
 		if r.Value.Open() {
@@ -120,7 +124,7 @@ func (e *explainer) summary() alert.Alert {
 	case !e.stored.Desired.Exists() && len(e.orphanedRouteAlerts()) > 0:
 		return e.orphanedRouteAlerts()[0]
 	case e.stored.Desired.Value.Deleted:
-		return alert.New("Deleting", "The service is being deleted.")
+		return alert.New("Deleting", "The "+e.stored.Desired.Value.Template.Kind.Noun()+" is being deleted.")
 	case e.stored.Routes.Value.Withheld:
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
 	case e.stored.Routes.Value.Queueing():
@@ -135,6 +139,9 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
+	}
+	if e.stored.IsPool() {
+		return a.Append(" Active revision: {revision} ({healthy}/{desired} healthy).", e.activeRevision(), e.Health.Healthy, e.Health.Desired())
 	}
 	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
 }

@@ -24,8 +24,14 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, describeProgram(d.Template))
-	out.Add("DesiredTraffic", "Requested traffic split, in percent: {traffic}.", formatTrafficSplit(d.Traffic))
-	if now := e.stored.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
+	if !d.IsPool() {
+		out.Add("DesiredTraffic", "Requested traffic split, in percent: {traffic}.", formatTrafficSplit(d.Traffic))
+	}
+	if now := e.stored.EffectiveDesired(); d.IsPool() {
+		if now.Instances != d.Instances {
+			out.Add("PreviousSettings", "The previous instance count, {instances}, applies until this is deployed.", now.Instances)
+		}
+	} else if now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "The previous settings apply until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
 			now.Instances, formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
@@ -160,6 +166,9 @@ func (e *explainer) describeCatalog() (out alert.List) {
 	c := e.stored.Catalog.Value
 	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Last successful revision: {latest}.",
 		c.ObservedGeneration, e.formatAppliedTraffic(), cmp.Or(c.Latest, "none"))
+	if e.stored.IsPool() {
+		out[0] = alert.New("Applied", "Generation {generation} is in effect. Active revision: {latest}.", c.ObservedGeneration, e.activeRevision())
+	}
 	if c.ObservedGeneration == 0 {
 		out[0].Message = "No rollout has completed yet."
 	}
@@ -202,6 +211,8 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 		out = append(out, a.Append(template, values...))
 	}
 	switch c := e.stored.Catalog.Value; {
+	case c.Serves(r.Name) && e.stored.IsPool():
+		add("Active", "is the active revision.")
 	case c.Serves(r.Name):
 		add("HasTraffic", "receives traffic.")
 		out[0].Details["grace"] = service.CollectAfter.String()
@@ -225,7 +236,7 @@ func (e *explainer) describeRetention(r service.Revision) (out alert.List) {
 	case r.State == service.RevisionRetired && len(r.Slots)+len(r.Leaving) == 0:
 		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.MaxRetiredRevisions)
 	default:
-		add("Unreferenced", "will be retired once it has been unused for {grace}.", service.CollectAfter)
+		add("Unreferenced", "will be retired once it has been unused for {grace}.", e.stored.CollectDelay())
 	}
 	if r.State == service.RevisionFailed && r.Reason != "" {
 		add("RevisionFailed", "error: {error}.", r.Reason)

@@ -16,6 +16,7 @@ const (
 	ReasonCallerRestricted alert.Reason = "CallerRestricted"
 	ReasonNotExposed       alert.Reason = "NotExposed"
 	ReasonTCP              alert.Reason = "TCPService"
+	ReasonPool             alert.Reason = "WorkerPool"
 	ReasonCorrupt          alert.Reason = "AccessRecordCorrupt"
 )
 
@@ -42,6 +43,8 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
 	switch {
+	case s.IsPool():
+		a.Reason, a.HostNames = ReasonPool, nil
 	case protocol == view.TCP:
 		a.Reason = ReasonTCP
 	case e.corrupt, p.corrupt && !e.Exists():
@@ -63,6 +66,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 // unreachableCauses explains each reason for which no listener serves a service.
 var unreachableCauses = map[alert.Reason]string{
 	ReasonTCP:        "they do not carry tcp. For its addresses, run `fairlead resolve {service}`.",
+	ReasonPool:       "{service} is a worker pool, which has no port.",
 	ReasonNotExposed: "it is not exposed. To change that, run `fairlead expose {service}`.",
 	ReasonCallerRestricted: "its policy restricts callers. " +
 		"To admit every client of a gateway, run `fairlead expose {service}`.",

@@ -168,7 +168,7 @@ func (wt *watcher) deletedServiceResult(outcome string, r saga.Record, reason st
 func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Result {
 	c := wt.catalog.value
 	c.Service = wt.service
-	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.TrafficSummary(), Traffic: c.Traffic}
+	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.value.Template.Kind), Traffic: c.Traffic}
 	if outcome == "done" {
 		e.Hint = wt.pinnedTrafficHint(r)
 	}

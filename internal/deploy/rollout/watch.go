@@ -49,7 +49,7 @@ func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target,
 	}
 	f := &watcher{
 		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
-		sentSteps: map[string]saga.Step{},
+		isPool: d.IsPool(), sentSteps: map[string]saga.Step{},
 	}
 	return f.run(ctx, send)
 }
@@ -61,7 +61,8 @@ type watcher struct {
 	service    string
 	generation int32
 	// kind is the kind of change to wait for, such as "deploy". Empty means all kinds.
-	kind string
+	kind   string
+	isPool bool
 
 	desired versioned[service.Desired]
 	catalog versioned[service.Catalog]
@@ -268,12 +269,18 @@ func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
 	return msg.Result != nil, send(msg)
 }
 
+// routeSteps are the saga steps that do nothing for a pool.
+var routeSteps = map[string]bool{"routes": true, "publish": true, "withdraw": true}
+
 // changedSteps returns the steps whose state or text changed since the last call, in order.
 func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
 	var out []saga.Step
 	for _, s := range r.Steps {
 		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
 		sent := wt.sentSteps[key]
+		if wt.isPool && routeSteps[s.Name] && s.State != "failed" {
+			continue
+		}
 		if s.State == "" || sent.State == s.State && sent.Text == s.Text {
 			continue
 		}

@@ -86,7 +86,7 @@ func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
 }
 
 // ConnectivityWarnings warns if no host or no gateway is connected. It ignores store errors.
-func (rd *Reader) ConnectivityWarnings(ctx context.Context) []string {
+func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) []string {
 	hosts := map[string]connectionStatus{}
 	for _, h := range rd.Hosts.States() {
 		hosts[h.Name] = connectionStatus{h.Connected, h.SinceLastSeen}
@@ -103,7 +103,7 @@ func (rd *Reader) ConnectivityWarnings(ctx context.Context) []string {
 		}
 		out = append(out, warnIfNoneConnected("host", "instances cannot start", names, hosts)...)
 	}
-	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil {
+	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil && needsGateway {
 		names := make([]string, 0, len(known))
 		for _, g := range known {
 			names = append(names, g.Name)

@@ -117,7 +117,7 @@ func (a *discoveryAPI) withDeployedFields(ctx context.Context, name string, p po
 // only if the service has not been modified or deleted in the meantime.
 func (a *discoveryAPI) newChangeRequest(ctx context.Context, serviceName string) (settings.ChangeRequest, error) {
 	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, serviceName)
-	if err == nil && version == 0 {
+	if err == nil && (version == 0 || desired.IsPool()) {
 		err = a.health.checkServiceExists(ctx, serviceName)
 	}
 	if err == nil && desired.Deleted {

@@ -102,7 +102,8 @@ func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 	}
 }
 
-// checkServiceExists returns an error if a service has neither instances nor desired state.
+// checkServiceExists returns an error if a service has neither instances nor desired state, or if
+// the name is that of a pool, which discovery does not track.
 func (hr *healthReader) checkServiceExists(ctx context.Context, name string) error {
 	if all, _ := hr.sortedInstances(name); len(all) > 0 {
 		return nil
@@ -110,8 +111,8 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed {
 		return nil
 	}
-	_, _, err := hr.state.Desired(ctx, name)
-	return err
+	d, _, err := hr.state.Desired(ctx, name)
+	return cmp.Or(err, d.RequirePort("endpoints, clients or health checks in discovery"))
 }
 
 // sortedInstances returns a service's instances by revision and slot, or false if not yet known.

@@ -24,7 +24,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 			Template: servicepb.TemplateFromProto(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 			Labels: m.GetLabels(), Annotations: m.GetAnnotations(), ClusterLocal: m.GetClusterLocal(),
-			Autoscaling: servicepb.AutoscalingFromProto(m.GetAutoscaling()),
+			Autoscaling: servicepb.AutoscalingFromProto(m.GetAutoscaling()), ZeroInstances: m.GetZeroInstances(),
 		},
 		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
 	}

@@ -43,7 +43,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
-	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() {
+	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)

@@ -35,13 +35,14 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	}
 	out := &fairleadv1.GetStatusResponse{
 		Service:            name,
+		Kind:               string(d.Template.Kind),
 		Generation:         d.Generation,
 		ObservedGeneration: catalog.ObservedGeneration,
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
 		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
-		Pinned:             d.PinnedTrafficText() != "",
+		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
 		Warm:               catalog.Warm,
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
@@ -59,7 +60,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	if err != nil {
 		return nil, err
 	}
-	out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	if !d.IsPool() {
+		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	}
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
@@ -68,6 +71,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Revisions = revisionsProto(revisions, catalog)
 	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways))
 	for _, r := range revisions {
+		if catalog.Serves(r.Name) {
+			out.Queue = r.Template.Queue
+		}
 		if catalog.Referenced(r.Name) {
 			limits = append(limits, service.LimitWarnings(r, cluster)...)
 		}

@@ -104,9 +104,9 @@ func (d Desired) withScaling(instances int, a Autoscaling, author Author) (Desir
 // applyScaling applies the instance count or the autoscaling settings of e, if it has either.
 func (d *Desired) applyScaling(e DeployEdit) error {
 	switch {
-	case e.Instances != 0 && e.Autoscaling.Enabled():
+	case (e.Instances != 0 || e.ZeroInstances) && e.Autoscaling.Enabled():
 		return ErrCountAndAutoscaling
-	case e.Instances != 0:
+	case e.Instances != 0 || e.ZeroInstances:
 		d.Instances, d.Autoscaling = e.Instances, Autoscaling{}
 	case e.Autoscaling.Enabled():
 		d.Instances, d.Autoscaling = max(e.Autoscaling.Min, 1), e.Autoscaling

@@ -28,17 +28,21 @@ func (d Desired) Validate() error {
 	if d.Deleted {
 		return nil
 	}
-	if err := d.Autoscaling.validate(d.Template); err != nil {
+	if err := cmp.Or(d.checkPool(), d.Autoscaling.validate(d.Template)); err != nil {
 		return err
 	}
-	// Zero instances are not supported: routes cannot fail requests immediately, so clients would wait
+	// A service needs an instance: routes cannot fail requests immediately, so clients would wait
 	// until they time out.
-	if d.Instances < 1 || d.Instances > MaxInstances {
+	least := 1
+	if d.IsPool() {
+		least = 0
+	}
+	if d.Instances < least || d.Instances > MaxInstances {
 		hint := ""
-		if d.Instances < 1 {
+		if d.Instances < 1 && !d.IsPool() {
 			hint = "a service needs at least one instance; to remove it, run: fairlead delete " + d.Service
 		}
-		return naming.Invalidf(hint, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
+		return naming.Invalidf(hint, "invalid instance count %d: must be between %d and %d", d.Instances, least, MaxInstances)
 	}
 	return cmp.Or(
 		d.checkHostNames(), naming.CheckLabels(d.Labels), naming.CheckAnnotations(d.Annotations),
@@ -94,7 +98,10 @@ func (t Template) checkCommand() error {
 	if err := t.checkContainer(); err != nil || t.IsContainer() {
 		return err
 	}
-	const hint = "put the program and its arguments after --, e.g. fairlead deploy hello -- python3 -m http.server '$(PORT)'"
+	hint := "put the program and its arguments after --, e.g. fairlead deploy hello -- python3 -m http.server '$(PORT)'"
+	if !t.HasPort() {
+		hint = "put the program and its arguments after --, e.g. " + t.Kind.Command("deploy") + " NAME -- ./worker"
+	}
 	if len(t.Command) == 0 || t.Command[0] == "" {
 		return naming.Invalidf(hint, "no command specified")
 	}

@@ -24,6 +24,9 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
 	}
+	if err := d.RequirePort("traffic"); err != nil {
+		return Desired{}, err
+	}
 	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
@@ -380,8 +383,9 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		}
 		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
 	}
-	if kinds[WorkScale] && len(kinds) == 1 && (c.Instances == 0 || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
-		return Desired{}, naming.Invalidf("set the instance count explicitly: fairlead scale "+d.Service+" N",
+	hadCount := c.Instances > 0 || d.IsPool() && c.Latest != ""
+	if kinds[WorkScale] && len(kinds) == 1 && (!hadCount || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
+		return Desired{}, naming.Invalidf("set the instance count explicitly: "+d.Template.Kind.Command("scale")+" "+d.Service+" N",
 			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
 	}
 	next := d.nextGeneration(Author{})
@@ -390,7 +394,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		next = next.withSettings(d.PreviousSettings)
 		next.Template, next.Force, next.PreviousSettings = latest.Template.clone(), latest.Force, nil
 	}
-	if kinds[WorkScale] && c.Instances > 0 {
+	if kinds[WorkScale] && hadCount {
 		next.Instances, next.Autoscaling = c.Instances, c.Autoscaling
 	}
 	if kinds[WorkTraffic] && len(c.Traffic) > 0 {
@@ -414,6 +418,9 @@ func (c Catalog) trafficTargets() []Target {
 func Pause(d Desired) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
+	}
+	if d.IsPool() { // both revisions would keep working
+		return Desired{}, naming.Invalidf("to cancel it, run: fairlead abort "+d.Service, "%s is a pool, so its rollout cannot be paused", d.Service)
 	}
 	if d.Paused {
 		return Desired{}, naming.Invalidf("to continue, run: fairlead rollout resume "+d.Service, "service %s is already paused", d.Service)

@@ -22,6 +22,7 @@ type DeployEdit struct {
 	// and a new service gets one instance.
 	Instances           int
 	Autoscaling         Autoscaling
+	ZeroInstances       bool // applies Instances although it is zero
 	HostNames           []string
 	Labels, Annotations map[string]string
 	ClusterLocal        bool
@@ -40,6 +41,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	next := Desired{Service: name, Generation: 1, Instances: 1}
 	var err error
 	if current != nil {
+		if err := current.CheckKind(request.Template.Kind, "deploy"); err != nil {
+			return Desired{}, err
+		}
 		if next.Generation = current.Generation + 1; !current.Deleted {
 			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
 			next.PreviousSettings = current.servingSettings(catalog, revs)
@@ -53,6 +57,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
 	if request.Template.Metadata.Name != next.Template.Metadata.Name {
 		next.Traffic = pinAliases(next.Traffic, revs)
+	}
+	if next.IsPool() && (request.Force != "" || !request.Template.Equal(next.Template)) {
+		next.Traffic = nil // unlike a service, a pool does not stay pinned after a rollback
 	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal

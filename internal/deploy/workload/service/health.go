@@ -58,6 +58,8 @@ type Health struct {
 	Restoring bool
 	// NoRevision is true if no revision has traffic yet.
 	NoRevision bool
+	// Stopped is true for a pool that has no instances on purpose.
+	Stopped bool
 	// NoneEligible is true if health results exist, and none of them shows a healthy instance.
 	NoneEligible bool
 }
@@ -104,6 +106,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonInstancesUnhealthy
 	case h.Pending > 0:
 		return impaired, ReasonInstancesNotRunning
+	case h.Stopped:
+		return HealthReady, ReasonNoInstances
 	case h.Healthy == 0:
 		return HealthDown, ReasonNoInstances
 	}
@@ -122,7 +126,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 		if !c.Serves(r.Name) {
 			continue
 		}
-		h.NoRevision = false
+		h.NoRevision, h.Stopped = false, r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && c.Instances == 0
 		for _, slot := range r.Slots {
 			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
 				h.Pending++

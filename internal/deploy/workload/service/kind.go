@@ -20,6 +20,14 @@ const (
 // Noun returns "service", "pool" or "job".
 func (k WorkloadKind) Noun() string { return cmp.Or(string(k), "service") }
 
+// Command returns the CLI command that applies verb to this kind, such as "fairlead pool deploy".
+func (k WorkloadKind) Command(verb string) string {
+	if k == ServiceWorkload {
+		return "fairlead " + verb
+	}
+	return "fairlead " + string(k) + " " + verb
+}
+
 // HasPort reports whether instances listen on a port and receive requests.
 func (t Template) HasPort() bool { return t.Kind == ServiceWorkload }
 

@@ -79,7 +79,7 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	for _, h := range cs.Hosts {
 		for _, i := range h.Instances {
 			switch {
-			case i.State != fleet.InstanceLive:
+			case i.State != fleet.InstanceLive || i.Address == "": // without an address, it has no verdict
 			case cs.Ejected(i.Service, i.ID):
 				ejected[h.Name] = append(ejected[h.Name], i.Service)
 			default:

@@ -130,6 +130,9 @@ func (r Reachability) MayRouteToProcess(i fleet.Instance) (reason string, mayRou
 // routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
 // may include too many revisions, because acknowledgements lag.
 func (s *Snapshot) Reachability(cs *ClusterState) Reachability {
+	if s.IsPool() {
+		return Reachability{}
+	}
 	reach := Reachability{gatewayByRevision: map[string]string{}, callers: cachedRouteFinder{s, cs}.staleCallersFunc()}
 	reach.addRoute(s.Routes.Value.Current, "")
 	if r, known := s.FallbackRoute(); known {

@@ -247,7 +247,10 @@ type Gateway struct {
 	Joined    time.Time    `json:"joined"`
 }
 
-// AllHostNames returns the service's default host name followed by the declared ones.
+// AllHostNames returns the service's default host name followed by the declared ones. A pool has none.
 func (d Desired) AllHostNames() []string {
+	if d.IsPool() {
+		return nil
+	}
 	return append([]string{naming.LocalHost(d.Service)}, d.HostNames...)
 }

@@ -44,7 +44,7 @@ type routeCheck struct {
 }
 
 func (c routeCheck) comparePublishedToApplied() routeComparison {
-	if !c.snapshot.Catalog.Exists() {
+	if !c.snapshot.Catalog.Exists() || c.snapshot.IsPool() {
 		return routesAgree
 	}
 	want := c.snapshot.AppliedRoute()
@@ -267,7 +267,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < CollectAfter {
+		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < p.snapshot.CollectDelay() {
 			continue
 		}
 		if (r.State == RevisionRetired || p.snapshot.IsFailedRelease(r.Name)) && !anyStoppable(r.Leaving, p.cluster) && len(r.Slots) == 0 {
@@ -286,7 +286,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if !callers.Empty() && p.cluster.UnusedDuration(r.Name) < limit {
 			continue // avoid blocking the service's worker on these clients
 		}
-		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + CollectAfter.String()})
+		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + p.snapshot.CollectDelay().String()})
 	}
 	return cleanups
 }

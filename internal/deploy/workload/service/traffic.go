@@ -89,7 +89,7 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 	before, after := Primary(c.Traffic), Primary(shares)
 	served := c.Serves
 	c.Traffic, c.Latest = shares, latest
-	c.ClusterLocal = s.Routes.Value.Current.Visibility != routetable.Public
+	c.ClusterLocal = !s.IsPool() && s.Routes.Value.Current.Visibility != routetable.Public
 	if before != "" && before != after {
 		c.PastPrimaries = append([]PastPrimary{{Revision: before, Ended: now}}, c.PastPrimaries...)
 		c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
@@ -99,7 +99,7 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
 	left := slices.IndexFunc(c.PastPrimaries, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
-	if keepWarmFor > 0 && left >= 0 && !s.Revision(c.PastPrimaries[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
+	if keepWarmFor > 0 && !s.IsPool() && left >= 0 && !s.Revision(c.PastPrimaries[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
 		c.Warm, c.WarmUntil = c.PastPrimaries[left].Revision, now.Add(keepWarmFor)
 	}
 	return c
@@ -160,6 +160,11 @@ func (s *Snapshot) BuildRoute(shares []TrafficShare, hostNames []string) routeta
 func (s *Snapshot) AppliedRoute() routetable.Route {
 	c := s.Catalog.Value
 	return WithClusterLocal(s.BuildRoute(c.Traffic, c.HostNames), c.ClusterLocal)
+}
+
+// Publishes reports whether route is the published one. A pool publishes nothing, so any route matches.
+func (s *Snapshot) Publishes(route routetable.Route) bool {
+	return s.IsPool() || s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route)
 }
 
 // WithQueueing returns a copy of r that makes gateways queue all requests instead of forwarding them.

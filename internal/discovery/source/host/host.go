@@ -102,10 +102,15 @@ func equalInstances(a, b []fleet.Instance) bool {
 	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
 }
 
+// instancesOnHost omits running instances that have no address, such as a pool's. Discovery ignores the
+// exit of an instance that it does not know.
 func instancesOnHost(h *fleet.HostState) []source.Instance {
-	out := make([]source.Instance, len(h.Instances))
-	for k, i := range h.Instances {
-		out[k] = source.Instance{
+	out := make([]source.Instance, 0, len(h.Instances))
+	for _, i := range h.Instances {
+		if i.Address == "" && i.State != fleet.InstanceExited {
+			continue
+		}
+		out = append(out, source.Instance{
 			Instance: registry.Instance{
 				ID: i.ID, Service: i.Service, Revision: i.Revision, Slot: i.Slot,
 				Host: h.Name, Zone: h.Zone, Address: i.Address,
@@ -115,7 +120,7 @@ func instancesOnHost(h *fleet.HostState) []source.Instance {
 			},
 			RevisionUID: i.RevisionUID,
 			Readiness:   source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
-		}
+		})
 	}
 	return out
 }

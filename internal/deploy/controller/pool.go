@@ -1,0 +1,41 @@
+package controller
+
+import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// PoolWorker returns the queue of the worker with the verified assignment p, and whether the worker
+// may lease new tasks. One that may not can still extend, complete and fail the tasks that it holds.
+// The error is Forbidden if the worker has no queue. It reads only the leader's cache.
+func (c *Controller) PoolWorker(p fleet.Placement) (queue string, mayLease bool, err error) {
+	t := c.currentTerm()
+	if t == nil {
+		return "", false, errcode.New(errcode.Unavailable, "retry in a few seconds", "this replica is not the leader")
+	}
+	queue, mayLease, err = t.cache.snapshot(p.Service).PoolWorker(p)
+	switch {
+	case err != nil:
+		return "", false, errcode.Wrap(errcode.Forbidden, "", err)
+	case queue == "":
+		return "", false, errcode.New(errcode.Forbidden, "run: fairlead pool deploy "+p.Service+" --queue QUEUE", "%s has no queue", p.Revision)
+	}
+	return queue, mayLease && !t.cache.isHostExcluded(p.Host), nil
+}
+
+// updatePoolsGauge exports the number of pools that have an alert.
+func (r *reconciler) updatePoolsGauge() {
+	var cs *service.ClusterState
+	n := 0
+	for _, s := range r.cache.serviceSnapshots() {
+		if !s.IsPool() {
+			continue
+		}
+		if cs == nil {
+			cs = r.cluster.clusterState()
+		}
+		n += len(s.PoolAlerts(cs))
+	}
+	r.metrics.crashingPools.Set(float64(n))
+}
