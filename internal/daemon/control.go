@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
@@ -51,6 +52,7 @@ type controlRole struct {
 	elector     *leader.Elector
 	deploy      *controller.Controller
 	queues      *taskqueue.Manager
+	jobs        *jobcontroller.Controller
 	discovery   *engine.Engine
 	views       *viewstream.Server
 	ingest      *ingest.Server

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -70,7 +71,8 @@ func (c *controlRole) wireComponents() {
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
-		Relays: func() []string { return c.views.Admission.Params().Relays },
+		JobTasks: func() hostrpc.JobTasks { return c.jobs },
+		Relays:   func() []string { return c.views.Admission.Params().Relays },
 		Admit: func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			return c.deploy.AdmitHost(ctx, h, persisted)
 		},
@@ -119,6 +121,10 @@ func (c *controlRole) wireComponents() {
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	c.deploy = controller.New(c.elector, deploy)
+	c.jobs = jobcontroller.New(c.elector, jobcontroller.Config{
+		Queues: c.queues, Hosts: deploy.Hosts, HostStates: c.hosts.CachedLister().States, Placer: c.deploy,
+		Logger: c.p.log.With("component", "jobs"), Metrics: c.p.ops.Registry(),
+	})
 	c.drills = drill.NewRunner(drill.Config{
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
@@ -126,8 +132,8 @@ func (c *controlRole) wireComponents() {
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
-		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
+		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),

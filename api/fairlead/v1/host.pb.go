@@ -511,8 +511,10 @@ type InstanceReport struct {
 	SelfReport *SelfReport `protobuf:"bytes,20,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	// The token from the slot's AssignCommand.
 	AssignmentToken string `protobuf:"bytes,25,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the process is a task of a job.
+	Task          bool `protobuf:"varint,45,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -704,6 +706,13 @@ func (x *InstanceReport) GetAssignmentToken() string {
 		return x.AssignmentToken
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetTask() bool {
+	if x != nil {
+		return x.Task
+	}
+	return false
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -1556,8 +1565,10 @@ type AssignCommand struct {
 	ProbeHostNames []string `protobuf:"bytes,11,rep,name=probe_host_names,json=probeHostNames,proto3" json:"probe_host_names,omitempty"`
 	// Signed proof of this assignment. The host includes it in the slot's reports, offers and logs.
 	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the slot is a worker of a job's run, which service and revision then name.
+	Tasks         *TaskSource `protobuf:"bytes,45,opt,name=tasks,proto3" json:"tasks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -1660,6 +1671,297 @@ func (x *AssignCommand) GetAssignmentToken() string {
 	return ""
 }
 
+func (x *AssignCommand) GetTasks() *TaskSource {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
+// TaskSource describes the tasks that a job's worker runs.
+type TaskSource struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Queue   string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	QueueId string                 `protobuf:"bytes,2,opt,name=queue_id,json=queueId,proto3" json:"queue_id,omitempty"`
+	// The number of tasks in the run.
+	Count int32 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// The time limit of each attempt.
+	Timeout *durationpb.Duration `protobuf:"bytes,4,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	// The time for which the run was scheduled, in RFC 3339 format. Empty for other runs.
+	ScheduledTime string `protobuf:"bytes,5,opt,name=scheduled_time,json=scheduledTime,proto3" json:"scheduled_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TaskSource) Reset() {
+	*x = TaskSource{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TaskSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TaskSource) ProtoMessage() {}
+
+func (x *TaskSource) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TaskSource.ProtoReflect.Descriptor instead.
+func (*TaskSource) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *TaskSource) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *TaskSource) GetQueueId() string {
+	if x != nil {
+		return x.QueueId
+	}
+	return ""
+}
+
+func (x *TaskSource) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *TaskSource) GetTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.Timeout
+	}
+	return nil
+}
+
+func (x *TaskSource) GetScheduledTime() string {
+	if x != nil {
+		return x.ScheduledTime
+	}
+	return ""
+}
+
+type LeaseJobTaskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The token from the slot's AssignCommand.
+	AssignmentToken string `protobuf:"bytes,1,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *LeaseJobTaskRequest) Reset() {
+	*x = LeaseJobTaskRequest{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseJobTaskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseJobTaskRequest) ProtoMessage() {}
+
+func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseJobTaskRequest.ProtoReflect.Descriptor instead.
+func (*LeaseJobTaskRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LeaseJobTaskRequest) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
+	}
+	return ""
+}
+
+type LeaseJobTaskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the attempt. Empty if no task became ready for a while.
+	Lease string `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Index int32  `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// Starts at 0.
+	Attempt       int32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseJobTaskResponse) Reset() {
+	*x = LeaseJobTaskResponse{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseJobTaskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseJobTaskResponse) ProtoMessage() {}
+
+func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseJobTaskResponse.ProtoReflect.Descriptor instead.
+func (*LeaseJobTaskResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *LeaseJobTaskResponse) GetLease() string {
+	if x != nil {
+		return x.Lease
+	}
+	return ""
+}
+
+func (x *LeaseJobTaskResponse) GetIndex() int32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *LeaseJobTaskResponse) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+type FinishJobTaskRequest struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	AssignmentToken string                 `protobuf:"bytes,1,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	Lease           string                 `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	// Empty if the attempt succeeded.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishJobTaskRequest) Reset() {
+	*x = FinishJobTaskRequest{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishJobTaskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishJobTaskRequest) ProtoMessage() {}
+
+func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishJobTaskRequest.ProtoReflect.Descriptor instead.
+func (*FinishJobTaskRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *FinishJobTaskRequest) GetAssignmentToken() string {
+	if x != nil {
+		return x.AssignmentToken
+	}
+	return ""
+}
+
+func (x *FinishJobTaskRequest) GetLease() string {
+	if x != nil {
+		return x.Lease
+	}
+	return ""
+}
+
+func (x *FinishJobTaskRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+type FinishJobTaskResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishJobTaskResponse) Reset() {
+	*x = FinishJobTaskResponse{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishJobTaskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishJobTaskResponse) ProtoMessage() {}
+
+func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishJobTaskResponse.ProtoReflect.Descriptor instead.
+func (*FinishJobTaskResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+}
+
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
 type StopCommand struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1676,7 +1978,7 @@ type StopCommand struct {
 
 func (x *StopCommand) Reset() {
 	*x = StopCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1688,7 +1990,7 @@ func (x *StopCommand) String() string {
 func (*StopCommand) ProtoMessage() {}
 
 func (x *StopCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1701,7 +2003,7 @@ func (x *StopCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopCommand.ProtoReflect.Descriptor instead.
 func (*StopCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StopCommand) GetSlot() string {
@@ -1752,7 +2054,7 @@ type ReleaseCommand struct {
 
 func (x *ReleaseCommand) Reset() {
 	*x = ReleaseCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +2066,7 @@ func (x *ReleaseCommand) String() string {
 func (*ReleaseCommand) ProtoMessage() {}
 
 func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +2079,7 @@ func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCommand.ProtoReflect.Descriptor instead.
 func (*ReleaseCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReleaseCommand) GetEmpty() bool {
@@ -1811,14 +2113,16 @@ type LogRequest struct {
 	// Only lines written at or after this time.
 	Since *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
 	// Read the log of the failed process that each instance replaced.
-	Previous      bool `protobuf:"varint,10,opt,name=previous,proto3" json:"previous,omitempty"`
+	Previous bool `protobuf:"varint,10,opt,name=previous,proto3" json:"previous,omitempty"`
+	// Only the attempts of this task of a job.
+	Task          *int32 `protobuf:"varint,45,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LogRequest) Reset() {
 	*x = LogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +2134,7 @@ func (x *LogRequest) String() string {
 func (*LogRequest) ProtoMessage() {}
 
 func (x *LogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +2147,7 @@ func (x *LogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
 func (*LogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LogRequest) GetId() string {
@@ -1916,6 +2220,13 @@ func (x *LogRequest) GetPrevious() bool {
 	return false
 }
 
+func (x *LogRequest) GetTask() int32 {
+	if x != nil && x.Task != nil {
+		return *x.Task
+	}
+	return 0
+}
+
 type SendLogRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1929,7 +2240,7 @@ type SendLogRequest struct {
 
 func (x *SendLogRequest) Reset() {
 	*x = SendLogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2252,7 @@ func (x *SendLogRequest) String() string {
 func (*SendLogRequest) ProtoMessage() {}
 
 func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2265,7 @@ func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogRequest.ProtoReflect.Descriptor instead.
 func (*SendLogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SendLogRequest) GetId() string {
@@ -1993,13 +2304,16 @@ type LogLine struct {
 	// The token from the slot's AssignCommand.
 	AssignmentToken string                 `protobuf:"bytes,4,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	Time            *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For a job, the index of the task and the number of the attempt.
+	Task          int32 `protobuf:"varint,45,opt,name=task,proto3" json:"task,omitempty"`
+	Attempt       int32 `protobuf:"varint,46,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2011,7 +2325,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2024,7 +2338,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LogLine) GetInstance() string {
@@ -2062,6 +2376,20 @@ func (x *LogLine) GetTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *LogLine) GetTask() int32 {
+	if x != nil {
+		return x.Task
+	}
+	return 0
+}
+
+func (x *LogLine) GetAttempt() int32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
 type SendLogResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2070,7 +2398,7 @@ type SendLogResponse struct {
 
 func (x *SendLogResponse) Reset() {
 	*x = SendLogResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2410,7 @@ func (x *SendLogResponse) String() string {
 func (*SendLogResponse) ProtoMessage() {}
 
 func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2423,7 @@ func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogResponse.ProtoReflect.Descriptor instead.
 func (*SendLogResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 type FetchSecretRequest struct {
@@ -2111,7 +2439,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2451,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2464,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -2169,7 +2497,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2509,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2522,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -2213,7 +2541,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2553,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2566,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -2257,7 +2585,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2269,7 +2597,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2282,7 +2610,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -2330,7 +2658,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa3\x06\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xb7\x06\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2361,7 +2689,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"earlyExits\x128\n" +
 	"\vself_report\x18\x14 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
 	"selfReport\x12)\n" +
-	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"M\n" +
+	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\x12\x12\n" +
+	"\x04task\x18- \x01(\bR\x04task\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -2411,7 +2740,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\x81\x03\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xb0\x03\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2422,7 +2751,26 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tmin_ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\bminReady\x12!\n" +
 	"\frevision_uid\x18\b \x01(\tR\vrevisionUid\x12(\n" +
 	"\x10probe_host_names\x18\v \x03(\tR\x0eprobeHostNames\x12)\n" +
-	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\xaa\x01\n" +
+	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\x12-\n" +
+	"\x05tasks\x18- \x01(\v2\x17.fairlead.v1.TaskSourceR\x05tasks\"\xaf\x01\n" +
+	"\n" +
+	"TaskSource\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
+	"\bqueue_id\x18\x02 \x01(\tR\aqueueId\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x05R\x05count\x123\n" +
+	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12%\n" +
+	"\x0escheduled_time\x18\x05 \x01(\tR\rscheduledTime\"@\n" +
+	"\x13LeaseJobTaskRequest\x12)\n" +
+	"\x10assignment_token\x18\x01 \x01(\tR\x0fassignmentToken\"\\\n" +
+	"\x14LeaseJobTaskResponse\x12\x14\n" +
+	"\x05lease\x18\x01 \x01(\tR\x05lease\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x05R\x05index\x12\x18\n" +
+	"\aattempt\x18\x03 \x01(\x05R\aattempt\"m\n" +
+	"\x14FinishJobTaskRequest\x12)\n" +
+	"\x10assignment_token\x18\x01 \x01(\tR\x0fassignmentToken\x12\x14\n" +
+	"\x05lease\x18\x02 \x01(\tR\x05lease\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x17\n" +
+	"\x15FinishJobTaskResponse\"\xaa\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +
 	"\x05drain\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x16\n" +
@@ -2431,7 +2779,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tkeep_logs\x18\x05 \x01(\bR\bkeepLogs\">\n" +
 	"\x0eReleaseCommand\x12\x14\n" +
 	"\x05empty\x18\x01 \x01(\bR\x05empty\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xa7\x02\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xc9\x02\n" +
 	"\n" +
 	"LogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
@@ -2445,18 +2793,22 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\bretained\x18\b \x03(\tR\bretained\x120\n" +
 	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
 	"\bprevious\x18\n" +
-	" \x01(\bR\bprevious\"\x7f\n" +
+	" \x01(\bR\bprevious\x12\x17\n" +
+	"\x04task\x18- \x01(\x05H\x00R\x04task\x88\x01\x01B\a\n" +
+	"\x05_task\"\x7f\n" +
 	"\x0eSendLogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x05lines\x18\x02 \x03(\v2\x14.fairlead.v1.LogLineR\x05lines\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1b\n" +
-	"\tcaught_up\x18\x04 \x01(\bR\bcaughtUp\"\xb0\x01\n" +
+	"\tcaught_up\x18\x04 \x01(\bR\bcaughtUp\"\xde\x01\n" +
 	"\aLogLine\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\fR\x04text\x12)\n" +
 	"\x10assignment_token\x18\x04 \x01(\tR\x0fassignmentToken\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x11\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
+	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
+	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
 	"\x0fSendLogResponse\"T\n" +
 	"\x12FetchSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -2470,12 +2822,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x14FetchArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"-\n" +
 	"\x15FetchArtifactResponse\x12\x14\n" +
-	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xcf\x02\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk2\xfc\x03\n" +
 	"\x12HostControlService\x12E\n" +
 	"\x06Attach\x12\x1a.fairlead.v1.AttachRequest\x1a\x1b.fairlead.v1.AttachResponse(\x010\x01\x12X\n" +
 	"\rFetchArtifact\x12!.fairlead.v1.FetchArtifactRequest\x1a\".fairlead.v1.FetchArtifactResponse0\x01\x12P\n" +
 	"\vFetchSecret\x12\x1f.fairlead.v1.FetchSecretRequest\x1a .fairlead.v1.FetchSecretResponse\x12F\n" +
-	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\aSendLog\x12\x1b.fairlead.v1.SendLogRequest\x1a\x1c.fairlead.v1.SendLogResponse(\x01\x12S\n" +
+	"\fLeaseJobTask\x12 .fairlead.v1.LeaseJobTaskRequest\x1a!.fairlead.v1.LeaseJobTaskResponse\x12V\n" +
+	"\rFinishJobTask\x12!.fairlead.v1.FinishJobTaskRequest\x1a\".fairlead.v1.FinishJobTaskResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_host_proto_rawDescOnce sync.Once
@@ -2489,7 +2843,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -2510,21 +2864,26 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*HostCommand)(nil),             // 16: fairlead.v1.HostCommand
 	(*PrepareCommand)(nil),          // 17: fairlead.v1.PrepareCommand
 	(*AssignCommand)(nil),           // 18: fairlead.v1.AssignCommand
-	(*StopCommand)(nil),             // 19: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),          // 20: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),              // 21: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),          // 22: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),                 // 23: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),         // 24: fairlead.v1.SendLogResponse
-	(*FetchSecretRequest)(nil),      // 25: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 26: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 27: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 28: fairlead.v1.FetchArtifactResponse
-	nil,                             // 29: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 30: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 31: google.protobuf.Duration
-	(*Template)(nil),                // 32: fairlead.v1.Template
-	(*timestamppb.Timestamp)(nil),   // 33: google.protobuf.Timestamp
+	(*TaskSource)(nil),              // 19: fairlead.v1.TaskSource
+	(*LeaseJobTaskRequest)(nil),     // 20: fairlead.v1.LeaseJobTaskRequest
+	(*LeaseJobTaskResponse)(nil),    // 21: fairlead.v1.LeaseJobTaskResponse
+	(*FinishJobTaskRequest)(nil),    // 22: fairlead.v1.FinishJobTaskRequest
+	(*FinishJobTaskResponse)(nil),   // 23: fairlead.v1.FinishJobTaskResponse
+	(*StopCommand)(nil),             // 24: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 25: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 26: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 27: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 28: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 29: fairlead.v1.SendLogResponse
+	(*FetchSecretRequest)(nil),      // 30: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 31: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 32: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 33: fairlead.v1.FetchArtifactResponse
+	nil,                             // 34: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 35: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 36: google.protobuf.Duration
+	(*Template)(nil),                // 37: fairlead.v1.Template
+	(*timestamppb.Timestamp)(nil),   // 38: google.protobuf.Timestamp
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -2532,10 +2891,10 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	9,  // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	10, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	3,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	30, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	35, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	2,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	5,  // 7: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	31, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	36, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
 	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	7,  // 10: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	8,  // 11: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
@@ -2543,38 +2902,44 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	12, // 13: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
 	16, // 14: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
 	14, // 15: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	21, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	26, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
 	10, // 17: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	13, // 18: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	30, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	30, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	35, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	35, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
 	15, // 21: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	30, // 22: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	35, // 22: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
 	17, // 23: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
 	18, // 24: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	19, // 25: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	20, // 26: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	32, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	32, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	31, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	31, // 30: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	33, // 31: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	23, // 32: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	33, // 33: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	29, // 34: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	0,  // 35: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	27, // 36: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	25, // 37: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	22, // 38: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	11, // 39: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	28, // 40: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	26, // 41: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	24, // 42: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	39, // [39:43] is the sub-list for method output_type
-	35, // [35:39] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	24, // 25: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	25, // 26: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	37, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	37, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	36, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	19, // 30: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	36, // 31: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	36, // 32: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	38, // 33: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	28, // 34: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	38, // 35: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	34, // 36: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	0,  // 37: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	32, // 38: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	30, // 39: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	27, // 40: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	20, // 41: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	22, // 42: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	11, // 43: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	33, // 44: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	31, // 45: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	29, // 46: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	21, // 47: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	23, // 48: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	43, // [43:49] is the sub-list for method output_type
+	37, // [37:43] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -2605,13 +2970,14 @@ func file_fairlead_v1_host_proto_init() {
 		(*HostCommand_Stop)(nil),
 		(*HostCommand_Release)(nil),
 	}
+	file_fairlead_v1_host_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

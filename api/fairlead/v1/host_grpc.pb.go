@@ -23,6 +23,8 @@ const (
 	HostControlService_FetchArtifact_FullMethodName = "/fairlead.v1.HostControlService/FetchArtifact"
 	HostControlService_FetchSecret_FullMethodName   = "/fairlead.v1.HostControlService/FetchSecret"
 	HostControlService_SendLog_FullMethodName       = "/fairlead.v1.HostControlService/SendLog"
+	HostControlService_LeaseJobTask_FullMethodName  = "/fairlead.v1.HostControlService/LeaseJobTask"
+	HostControlService_FinishJobTask_FullMethodName = "/fairlead.v1.HostControlService/FinishJobTask"
 )
 
 // HostControlServiceClient is the client API for HostControlService service.
@@ -40,6 +42,11 @@ type HostControlServiceClient interface {
 	FetchSecret(ctx context.Context, in *FetchSecretRequest, opts ...grpc.CallOption) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SendLogRequest, SendLogResponse], error)
+	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
+	// same attempt again. It fails with PermissionDenied if the worker must stop.
+	LeaseJobTask(ctx context.Context, in *LeaseJobTaskRequest, opts ...grpc.CallOption) (*LeaseJobTaskResponse, error)
+	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
+	FinishJobTask(ctx context.Context, in *FinishJobTaskRequest, opts ...grpc.CallOption) (*FinishJobTaskResponse, error)
 }
 
 type hostControlServiceClient struct {
@@ -105,6 +112,26 @@ func (c *hostControlServiceClient) SendLog(ctx context.Context, opts ...grpc.Cal
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_SendLogClient = grpc.ClientStreamingClient[SendLogRequest, SendLogResponse]
 
+func (c *hostControlServiceClient) LeaseJobTask(ctx context.Context, in *LeaseJobTaskRequest, opts ...grpc.CallOption) (*LeaseJobTaskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeaseJobTaskResponse)
+	err := c.cc.Invoke(ctx, HostControlService_LeaseJobTask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *hostControlServiceClient) FinishJobTask(ctx context.Context, in *FinishJobTaskRequest, opts ...grpc.CallOption) (*FinishJobTaskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinishJobTaskResponse)
+	err := c.cc.Invoke(ctx, HostControlService_FinishJobTask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // HostControlServiceServer is the server API for HostControlService service.
 // All implementations must embed UnimplementedHostControlServiceServer
 // for forward compatibility.
@@ -120,6 +147,11 @@ type HostControlServiceServer interface {
 	FetchSecret(context.Context, *FetchSecretRequest) (*FetchSecretResponse, error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error
+	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
+	// same attempt again. It fails with PermissionDenied if the worker must stop.
+	LeaseJobTask(context.Context, *LeaseJobTaskRequest) (*LeaseJobTaskResponse, error)
+	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
+	FinishJobTask(context.Context, *FinishJobTaskRequest) (*FinishJobTaskResponse, error)
 	mustEmbedUnimplementedHostControlServiceServer()
 }
 
@@ -141,6 +173,12 @@ func (UnimplementedHostControlServiceServer) FetchSecret(context.Context, *Fetch
 }
 func (UnimplementedHostControlServiceServer) SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error {
 	return status.Error(codes.Unimplemented, "method SendLog not implemented")
+}
+func (UnimplementedHostControlServiceServer) LeaseJobTask(context.Context, *LeaseJobTaskRequest) (*LeaseJobTaskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaseJobTask not implemented")
+}
+func (UnimplementedHostControlServiceServer) FinishJobTask(context.Context, *FinishJobTaskRequest) (*FinishJobTaskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinishJobTask not implemented")
 }
 func (UnimplementedHostControlServiceServer) mustEmbedUnimplementedHostControlServiceServer() {}
 func (UnimplementedHostControlServiceServer) testEmbeddedByValue()                            {}
@@ -206,6 +244,42 @@ func _HostControlService_SendLog_Handler(srv interface{}, stream grpc.ServerStre
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type HostControlService_SendLogServer = grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]
 
+func _HostControlService_LeaseJobTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LeaseJobTaskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServiceServer).LeaseJobTask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControlService_LeaseJobTask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServiceServer).LeaseJobTask(ctx, req.(*LeaseJobTaskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HostControlService_FinishJobTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinishJobTaskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostControlServiceServer).FinishJobTask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HostControlService_FinishJobTask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostControlServiceServer).FinishJobTask(ctx, req.(*FinishJobTaskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // HostControlService_ServiceDesc is the grpc.ServiceDesc for HostControlService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -216,6 +290,14 @@ var HostControlService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FetchSecret",
 			Handler:    _HostControlService_FetchSecret_Handler,
+		},
+		{
+			MethodName: "LeaseJobTask",
+			Handler:    _HostControlService_LeaseJobTask_Handler,
+		},
+		{
+			MethodName: "FinishJobTask",
+			Handler:    _HostControlService_FinishJobTask_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -10,9 +10,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
-	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // Garbage collection limits. GracePeriod is how long an unreferenced artifact is normally kept after
@@ -69,21 +68,17 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 	return c, nil
 }
 
-// referencedDigests returns the artifacts used by any desired state or revision.
+// referencedDigests returns the artifacts used by any workload.
 func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) {
 	referenced := map[string]bool{}
-	desired, err := records.ListStrict[service.Desired](ctx, s.Records, service.KindDesired)
+	definitions, revisions, err := workload.References(ctx, s.Records)
 	if err != nil {
 		return nil, err
 	}
-	for _, d := range desired {
+	for _, d := range definitions {
 		for _, digest := range d.Template.Artifacts() {
 			referenced[digest] = true
 		}
-	}
-	revisions, err := records.ListStrict[service.Revision](ctx, s.Records, service.KindRevision)
-	if err != nil {
-		return nil, err
 	}
 	for _, r := range revisions {
 		for _, digest := range r.Template.Artifacts() {

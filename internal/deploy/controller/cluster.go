@@ -78,7 +78,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 	for _, h := range c.hosts.States() {
 		w.Hosts[h.Name] = h
 		w.Expired[h.Name] = min(h.SinceLastSeen, time.Since(c.termStart)) >= hostLeaseTTL && w.GatewayByHost[h.Name] == ""
-		w.Load[h.Name] = len(h.Instances)
+		w.Load[h.Name] = len(h.Instances) + len(h.Tasks)
 		for _, i := range h.Instances {
 			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
 			w.ByService[i.Service] = append(w.ByService[i.Service], i)

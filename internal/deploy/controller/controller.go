@@ -163,6 +163,20 @@ func (c *Controller) AssessHosts(w *service.ClusterState) {
 	}
 }
 
+// Place calls place with the current state of the cluster, so that another controller can choose hosts
+// and store its choice. No service can reserve memory until place returns.
+func (c *Controller) Place(ctx context.Context, place func(*service.ClusterState) error) error {
+	t, err := c.awaitTerm(ctx)
+	if err != nil {
+		return err
+	}
+	if err := t.cluster.placing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer t.cluster.placing.Release(1)
+	return place(t.cluster.clusterState())
+}
+
 // PendingStops lists the service's instances that will stop once clients no longer use them. It
 // returns nil if this replica is not the leader.
 func (c *Controller) PendingStops(name string) []service.PendingStop {

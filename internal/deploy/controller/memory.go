@@ -20,6 +20,9 @@ func (sc *storeCache) reservations() service.Reservations {
 	for _, s := range sc.services {
 		out.AddService(s)
 	}
+	for _, r := range sc.jobRuns {
+		out.Set(r, false)
+	}
 	return out
 }
 

@@ -28,11 +28,12 @@ type storeCache struct {
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	claims         map[string]string                       // owning service by DNS name
 	access         *exposure.Index
-	corrupt        map[store.Key]string     // decode errors of records that belong to no service
-	dirty          map[string]bool          // services changed since the last takeDirty
-	routesChanged  notify.Broadcast         // notified when routesSequence changes
-	wake           chan struct{}            // signals the reconciler to take the dirty services
-	watchers       map[string]chan struct{} // by service; closed on its next change
+	jobRuns        map[string]service.Revision // placements of the runs that have workers, by record name
+	corrupt        map[store.Key]string        // decode errors of records that belong to no service
+	dirty          map[string]bool             // services changed since the last takeDirty
+	routesChanged  notify.Broadcast            // notified when routesSequence changes
+	wake           chan struct{}               // signals the reconciler to take the dirty services
+	watchers       map[string]chan struct{}    // by service; closed on its next change
 
 	revokedHosts    map[string]bool // hosts whose identity was revoked; only grows (ADR 0030)
 	onExcludedHosts map[string]bool // services with a routed instance on a revoked or retired host
@@ -49,6 +50,7 @@ func newStoreCache(digestKey string) *storeCache {
 		hosts:        map[string]service.Doc[fleet.Host]{},
 		claims:       map[string]string{},
 		access:       exposure.NewIndex(),
+		jobRuns:      map[string]service.Revision{},
 		corrupt:      map[store.Key]string{},
 		dirty:        map[string]bool{},
 		watchers:     map[string]chan struct{}{},
@@ -70,6 +72,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.gateways, sc.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	sc.claims, sc.corrupt = map[string]string{}, map[store.Key]string{}
 	sc.access = exposure.NewIndex()
+	clear(sc.jobRuns)
 	u := &cacheUpdate{cache: sc, original: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
 		u.addDocument(d)
@@ -284,14 +287,20 @@ func (sc *storeCache) countSlotsOn(host string) int {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	n := 0
-	for _, s := range sc.services {
-		for _, r := range s.Revisions {
-			for _, slot := range slices.Concat(r.Value.Slots, r.Value.Leaving) {
-				if slot.Host == host {
-					n++
-				}
+	count := func(r service.Revision) {
+		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
+			if slot.Host == host {
+				n++
 			}
 		}
+	}
+	for _, s := range sc.services {
+		for _, r := range s.Revisions {
+			count(r.Value)
+		}
+	}
+	for _, r := range sc.jobRuns {
+		count(r)
 	}
 	return n
 }

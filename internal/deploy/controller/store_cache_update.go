@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -83,6 +84,13 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 		}
 		v.Value.Name = d.Name
 		u.cache.gateways[d.Name] = v
+	case job.KindRun:
+		var r job.Run // the job controller reports one that is corrupt
+		if json.Unmarshal(d.Body, &r) == nil && len(r.Workers.Slots)+len(r.Workers.Leaving) > 0 {
+			u.cache.jobRuns[d.Name] = r.Revision()
+		} else {
+			delete(u.cache.jobRuns, d.Name)
+		}
 	case service.KindRevoked:
 		if host, ok := revokedHost(d.Key); ok {
 			u.cache.revokedHosts[host] = true
@@ -107,6 +115,9 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 		return
 	case service.KindGateway:
 		delete(u.cache.gateways, k.Name)
+		return
+	case job.KindRun:
+		delete(u.cache.jobRuns, k.Name)
 		return
 	case service.KindHost:
 		delete(u.cache.hosts, k.Name)

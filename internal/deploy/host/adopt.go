@@ -83,9 +83,13 @@ func (sv *supervisor) adoptExited(f foundInstance) (err error) {
 	r := f.rec
 	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", r.Assignment.Slot)
 	ranSinceBoot := f.proc != nil && (!exit.Unknown || r.Announced)
+	taskRan := r.Assignment.RunsTasks() && (r.Announced || r.Task.Result != nil)
+	if f.proc == nil {
+		exit = driver.Exit{Unknown: true, Detail: "the machine restarted"}
+	}
 	sv.mu.Lock()
 	s := sv.slots[r.Assignment.Slot]
-	if !ranSinceBoot || s == nil {
+	if !ranSinceBoot && !taskRan || s == nil {
 		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
 		sv.mu.Unlock()
 		sv.removeInstanceFiles(sv.launcher.newInstance(r))

@@ -84,6 +84,7 @@ func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unch
 // stopSlot saves a request to stop a slot's instances, without waiting for them to stop. It ignores a
 // request for an unknown slot or for a revision that the slot does not run.
 func (sv *supervisor) stopSlot(st service.Stop) error {
+	defer sv.awaitLaunch(st.Slot)
 	lock := sv.slotFileLock(st.Slot)
 	lock.Lock()
 	defer lock.Unlock()

@@ -108,13 +108,17 @@ func (h *Host) assemble(cfg Config) error {
 	if err != nil {
 		return err
 	}
+	if sv.taskLogs, err = logs.OpenTaskArchive(h.dir.Path(dirTaskLogs)); err != nil {
+		return err
+	}
 	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session, dir: h.dir,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
 		slots: sv, capacity: l.capacity, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
-		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs))},
+		logs: logs.Sender{CurrentLogs: sv.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
+	sv.tasks = h.control
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secrets.Cache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
 	l.processes = &process.Driver{Path: cfg.Path, Artifact: l.artifacts.get}
@@ -186,6 +190,11 @@ func (h *Host) startMaintenance() {
 	every(oomCheckInterval, h.supervisor.killAfterOOM)
 	every(diskCheckInterval, h.dir.Ballast.Refill)
 	every(time.Minute, h.launcher.containers.Images.Trim)
+	every(time.Hour, func() {
+		if err := h.supervisor.taskLogs.DeleteExpired(time.Now()); err != nil {
+			h.log.Error("cannot delete the logs of old tasks", "error", err)
+		}
+	})
 	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, templates := h.supervisor.resourcesInUse()
 		// The delay covers the time between a revision's preparation and its assignment.

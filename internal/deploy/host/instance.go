@@ -37,7 +37,7 @@ type instance struct {
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
 	state        fleet.InstanceState
-	graceExpired bool // it was killed at the end of its grace period
+	exit         driver.Exit
 	exitStatus   string
 	previousExit string // how the slot's previous process failed, if it did
 	// previousLines is the end of the previous process's log.
@@ -71,6 +71,11 @@ func (sv *supervisor) startMonitoring(inst *instance) {
 			ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
 			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 		}, inst.wasLive)
+	}
+	if inst.rec.Assignment.RunsTasks() {
+		inst.state = fleet.InstanceLive
+		sv.workers.Go(func() { sv.awaitExit(inst) })
+		return
 	}
 	ctx, cancel := context.WithCancel(sv.ctx)
 	sv.workers.Go(func() {
@@ -109,12 +114,15 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	if exit.OutOfMemory {
 		inst.exitReason = fleet.ExitOOMKilled
 	}
-	inst.graceExpired = exit.GraceExpired
+	inst.exit = exit
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
 	close(inst.done)
 	sv.pending.markChangedLocked(inst)
+	if inst.rec.Assignment.RunsTasks() {
+		return // its worker reports the result
+	}
 	if s := sv.slots[inst.slotID()]; s != nil {
 		if sv.ctx.Err() == nil {
 			s.reservePortLocked(inst)
@@ -135,9 +143,11 @@ func (inst *instance) liveFor() time.Duration {
 // removeInstanceFiles deletes an exited instance's files. The record is deleted last, after the exit
 // is persisted, so that a restarted host can finish the cleanup.
 func (sv *supervisor) removeInstanceFiles(inst *instance) {
-	if err := sv.credits.SaveExits(); err != nil {
-		sv.log.Error("cannot save an instance's exit", "instance", inst.rec.ID, "error", err)
-		return
+	if inst.hasPort() {
+		if err := sv.credits.SaveExits(); err != nil {
+			sv.log.Error("cannot save an instance's exit", "instance", inst.rec.ID, "error", err)
+			return
+		}
 	}
 	if err := inst.output.Remove(); err != nil {
 		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
@@ -175,6 +185,6 @@ func (inst *instance) instanceLog() logs.InstanceLog {
 	a := &inst.rec.Assignment
 	return logs.InstanceLog{
 		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
-		Token: inst.assignmentToken(), File: inst.output,
+		Token: inst.assignmentToken(), File: inst.output, Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
 	}
 }

@@ -181,6 +181,8 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	case service.PoolWorkload:
 		env[envPool] = a.Service
 		env["CLOUD_RUN_WORKER_POOL"], env["CLOUD_RUN_REVISION"] = a.Service, a.Revision
+	case service.JobWorkload:
+		setTaskEnv(env, r)
 	}
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {

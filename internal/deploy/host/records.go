@@ -22,6 +22,7 @@ const (
 	dirInstances  = "instances"
 	dirLogs       = "logs"
 	dirFailedLogs = "failed-logs"
+	dirTaskLogs   = "task-logs"
 	dirShims      = "shims"
 	dirWork       = "work"
 	dirArtifacts  = "artifacts"
@@ -66,7 +67,8 @@ type instanceRecord struct {
 	Dir        string             `json:"dir,omitempty"`  // deleted with the instance
 	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
 	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
-	// Announced is true if gateways may know about the instance.
+	Task       taskRecord         `json:"task,omitzero"`
+	// Announced is true if gateways may know about the instance or, for a task, once it has started.
 	Announced bool   `json:"offered,omitempty"`
 	Boot      string `json:"boot"`          // the machine's boot ID at launch
 	Pid       int    `json:"pid,omitempty"` // never signaled: it may have been reused

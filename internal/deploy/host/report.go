@@ -38,7 +38,7 @@ func (r *pendingReport) markChangedLocked(inst *instance) {
 func (r *pendingReport) markRemovedLocked(inst *instance) {
 	delete(r.changed, inst.rec.ID)
 	r.removed[inst.rec.ID] = true
-	if inst.graceExpired {
+	if inst.exit.GraceExpired {
 		final := instanceReport(inst, nil)
 		final.GraceExpired = true
 		r.killed[inst.slotID()] = final
@@ -87,7 +87,7 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 		Id: inst.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, State: string(inst.state),
 		Pid: int32(inst.rec.Pid), Restarts: int32(inst.rec.Restarts), RestartGeneration: a.RestartGeneration,
 		Detail: inst.detail, ExitStatus: inst.exitStatus, Adopted: inst.adopted, HostError: inst.hostError,
-		ExitReason: string(inst.exitReason), EarlyExits: int32(inst.earlyExits),
+		ExitReason: string(inst.exitReason), EarlyExits: int32(inst.earlyExits), Task: a.RunsTasks(),
 	}
 	for _, gateway := range slices.Sorted(maps.Keys(strandedCredits)) {
 		r.StrandedCredits = append(r.StrandedCredits, &pb.InstanceStrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
@@ -29,6 +30,8 @@ type slot struct {
 	earlyExits int
 	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
 	releasePort func()
+	// launching is held, before supervisor.mu, while a task of a job is being launched.
+	launching sync.Mutex
 }
 
 func (s *slot) id() string { return s.rec.Assignment.Slot }
@@ -162,6 +165,13 @@ func drainTimeoutOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d,
 
 // supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
+	sv.mu.Lock()
+	runsTasks := s.rec.Assignment.RunsTasks()
+	sv.mu.Unlock()
+	if runsTasks {
+		(&taskWorker{supervisor: sv, slot: s}).run()
+		return
+	}
 	defer func() {
 		sv.mu.Lock()
 		defer sv.mu.Unlock()

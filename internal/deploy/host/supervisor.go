@@ -24,6 +24,8 @@ type supervisor struct {
 	ports    *ports.Registry
 	launcher *launcher
 	credits  *credits.Broker
+	tasks    taskQueue
+	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
 
 	probeMetrics *probes.Metrics

@@ -62,11 +62,11 @@ type RunRequest struct {
 	Author    service.Author
 }
 
-// Run creates a run of a job, and returns its name.
-func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (runName string, err error) {
+// Run creates a run of a job, and returns it.
+func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (created RunStatus, err error) {
 	err = c.update(ctx, name, func(tx *records.Tx, s *snapshot) error {
 		if i := slices.IndexFunc(s.runs, func(r runDoc) bool { return req.ID != "" && r.Value.RequestID == req.ID }); i >= 0 {
-			runName = s.runs[i].Value.Name
+			created.Run = s.runs[i].Value
 			return nil
 		}
 		if err := s.job.Value.CheckNotDeleted(); err != nil {
@@ -83,13 +83,17 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (runN
 		status := s.status.Value
 		status.LastNumber++
 		r := job.NewRun(name, spec, status.LastNumber, ulid.Make().String(), time.Time{}, req.Author.At)
-		r.RequestID, r.By, runName = req.ID, req.Author.By, r.Name
+		r.RequestID, r.By = req.ID, req.Author.By
+		created.Run = r
 		tx.RequireVersion(job.KindJob, name, s.job.Version)
 		tx.Put(job.KindStatus, name, s.status.Version, status)
 		tx.Put(job.KindRun, r.Key(), 0, r)
 		return nil
 	})
-	return runName, err
+	if t := c.currentTerm(); err == nil && t != nil {
+		created = t.runStatus(ctx, t.index.get(name), created.Run, 0)
+	}
+	return created, err
 }
 
 // Cancel cancels a run or, given a job's name, all of its unfinished runs. It returns their names.

@@ -113,7 +113,7 @@ func (c *Controller) ListRuns(ctx context.Context, name string) (runs []RunStatu
 
 func (t *term) jobStatus(ctx context.Context, s *snapshot) JobStatus {
 	out := JobStatus{Job: s.job.Value, UnfinishedRuns: len(s.unfinished()), Conditions: slices.Clone(t.conditionsOf(s.name))}
-	out.Name = s.name                                                     // even if the record is unreadable
+	out.Name = s.name                                                    // even if the record is unreadable
 	_, out.NextTimes, _ = out.ScheduledTimes(s.status.Value, time.Now()) // an error is among the conditions
 	if len(s.runs) > 0 {
 		out.LatestRun = new(t.runStatus(ctx, s, s.runs[len(s.runs)-1].Value, 0))

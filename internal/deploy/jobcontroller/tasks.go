@@ -21,14 +21,12 @@ func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*ser
 	if err := t.checkWorker(grant); err != nil {
 		return nil, err
 	}
-	tasks, err := t.Queues.Lease(ctx, taskqueue.Ref{Name: grant.Queue, ID: grant.QueueID},
-		taskqueue.LeaseRequest{Holder: grant.Slot, Max: 1, Pinned: true, Wait: leaseWait})
+	tasks, err := t.Queues.Lease(ctx, taskqueue.Ref{Name: grant.Queue, ID: grant.QueueID}, taskqueue.LeaseRequest{
+		Holder: grant.Slot, Max: 1, Pinned: true, Wait: leaseWait,
+		// While the worker waits, its run may end and the next one begin to use the queue.
+		Allowed: func() bool { return t.checkWorker(grant) == nil },
+	})
 	if err != nil || len(tasks) == 0 {
-		return nil, err
-	}
-	// While the worker waited, its run may have ended and the next one begun to use the queue. The
-	// lease is then refunded by the run that owns the task.
-	if err := t.checkWorker(grant); err != nil {
 		return nil, err
 	}
 	return &service.TaskAttempt{Index: tasks[0].Index, Attempt: tasks[0].Attempts - 1, Lease: tasks[0].Lease}, nil

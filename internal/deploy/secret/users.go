@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -23,12 +24,7 @@ type User struct {
 // Users returns the users of each secret, by name. A desired state is listed only if none of the
 // service's active revisions uses the same version.
 func (s *Store) Users(ctx context.Context) (map[string][]User, error) {
-	// References move from desired states to revisions, so reading in this order misses none.
-	desired, err := records.ListStrict[service.Desired](ctx, s.Records, service.KindDesired)
-	if err != nil {
-		return nil, err
-	}
-	revisions, err := records.ListStrict[service.Revision](ctx, s.Records, service.KindRevision)
+	definitions, revisions, err := workload.References(ctx, s.Records)
 	if err != nil {
 		return nil, err
 	}
@@ -45,9 +41,9 @@ func (s *Store) Users(ctx context.Context) (map[string][]User, error) {
 		active := r.State == service.RevisionPending || r.State == service.RevisionServing || len(r.Slots) > 0
 		add(r.Template, User{Service: r.Service, Revision: r.Name, Active: active})
 	}
-	for _, d := range desired {
+	for _, d := range definitions {
 		if !d.Deleted {
-			add(d.Template, User{Service: d.Service, Active: true})
+			add(d.Template, User{Service: d.Name, Active: true})
 		}
 	}
 	return users, nil
@@ -132,7 +128,7 @@ func (s *Store) Authorize(ctx context.Context, host string, sel service.SecretSe
 	if err := service.CheckSecretName(sel.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revisions, err := records.List[service.Revision](ctx, s.Records, service.KindRevision, "")
+	revisions, err := workload.Revisions(ctx, s.Records, "")
 	if err != nil {
 		return err
 	}
@@ -162,7 +158,7 @@ func (s *Store) Alerts(ctx context.Context, d service.Desired) (alerts alert.Lis
 				"Instances cannot start on new hosts without secret {secret}: {error}", ref.Name, err)
 		case next > ref.ResolvedVersion:
 			alerts.Add("SecretOutdated",
-				"Secret {secret} has a newer version ({version}). To use it, run `fairlead deploy {service}`.",
+				"Secret {secret} has a newer version ({version}). To use it, run `"+d.Template.Kind.Command("deploy")+" {service}`.",
 				ref.Name, next, d.Service)
 		default:
 			continue

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -70,12 +71,12 @@ func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error)
 
 // CheckAssigned returns an error unless the host is assigned an instance of the named service.
 func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
-	all, err := rd.Revisions(ctx, name)
+	all, err := workload.Revisions(ctx, rd.Store, name)
 	if err != nil {
 		return err
 	}
 	for _, r := range all {
-		if slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
+		if r.Service == name && slices.ContainsFunc(r.ActiveSlots(), func(s service.Slot) bool { return s.Host == host }) {
 			return nil
 		}
 	}
@@ -99,7 +100,9 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
 			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
-	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner != "" && owner != ownership.Host {
+	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner == ownership.Job {
+		return errcode.New(errcode.NotFound, "use the `fairlead job` commands, such as: fairlead job status "+name, "%s is a job, not a service", name)
+	} else if owner != "" && owner != ownership.Host {
 		remove := "deregister its instances"
 		if owner == ownership.Static {
 			remove = "run `fairlead source static delete " + name + "`"

@@ -33,6 +33,8 @@ type HostState struct {
 	// Reported is true if the host has listed its instances since it connected.
 	Reported  bool
 	Instances []Instance
+	// Tasks lists the processes of jobs. They are not in Instances.
+	Tasks []Instance
 	// Rejected lists reported instances that the host was not assigned. They are not in Instances.
 	Rejected []Instance
 	// FullReports counts the complete instance lists received from the host.

@@ -22,6 +22,9 @@ type Placement struct {
 	Slot        string `json:"slot"`
 	// NoPort is set for the instances of pools and jobs, which have no address.
 	NoPort bool `json:"noPort,omitempty"`
+	// Queue and QueueID are set for the worker of a job's run, and grant it the tasks of that queue only.
+	Queue   string `json:"queue,omitempty"`
+	QueueID string `json:"queueID,omitempty"`
 }
 
 // TokenVerifier checks the signature of an assignment token and returns its payload.
@@ -55,7 +58,7 @@ func (verify TokenVerifier) Authorize(token string, inst Instance) error {
 	if err != nil {
 		return err
 	}
-	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot {
+	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot || inst.Task != (p.QueueID != "") {
 		return errors.New("the assignment token is for another slot")
 	}
 	if inst.Address == "" && (p.NoPort || inst.State == InstanceExited) {

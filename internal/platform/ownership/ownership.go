@@ -23,6 +23,8 @@ const (
 	Host   = "host"
 	Lease  = "lease"
 	Static = "static"
+	// Job owns the name of a job, which has no instances but shares the names of services.
+	Job = "job"
 )
 
 // ErrTaken means that a service name already belongs to another source of instances.
@@ -47,6 +49,10 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
 	if err != nil {
 		return store.Write{}, err
+	}
+	if found && r.Source == Job && source != Job {
+		return store.Write{}, errcode.New(errcode.Invalid, "choose another name, or change the job with: fairlead job deploy "+service,
+			"%s %w as a job", service, ErrTaken)
 	}
 	if found && r.Source != source {
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",

@@ -43,6 +43,7 @@ var stringRules = map[string]stringRule{
 	"internal_address":        normalizeAddress,
 	"public_address":          normalizeAddress,
 
+	"JobSchedule.cron":               singleLine(maxTextBytes),
 	"ReportOutcomesRequest.zone":     singleLine(maxLabelBytes),
 	"ReportOutcomesRequest.revision": singleLine(maxLabelBytes),
 	"ReportOutcomesRequest.workload": singleLine(maxIdentifierBytes), // a bad name must not end the stream
@@ -67,6 +68,9 @@ var checkedByHandler = map[string]bool{
 	"DeployRequest.template":    true, // commands and environment values are arbitrary text
 	"SetSecretRequest.values":   true, // errors must not quote a secret
 	"DeployRequest.annotations": true,
+	"JobSpec.template":          true,
+	"JobSpec.annotations":       true,
+	"RunJobRequest.env":         true,
 	"Subscription.service":      true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":     true,
 }

@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -203,7 +204,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	if err != nil {
 		return nil, err
 	}
-	revisions, err := records.List[service.Revision](ctx, a.store, service.KindRevision, "")
+	revisions, err := workload.Revisions(ctx, a.store, "")
 	if err != nil {
 		return nil, err
 	}

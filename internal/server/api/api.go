@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -74,6 +75,7 @@ type Config struct {
 	Hosts     state.HostLister
 	Gateways  state.GatewayLister
 	Logs      Logs
+	Jobs      *jobcontroller.Controller
 	Leader    Leader
 	CA        enrollment.CA
 	Discovery Discovery
@@ -167,6 +169,7 @@ type API struct {
 	Resolver   *ResolveAPI
 
 	services  *serviceAPI
+	jobs      *jobAPI
 	secrets   *secretAPI
 	exposures *exposureAPI
 	admin     *adminAPI
@@ -210,6 +213,7 @@ func New(c Config) *API {
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, access: access,
 	}
+	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
@@ -237,6 +241,7 @@ func (a *API) Handler() http.Handler {
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
 	}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
+	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))

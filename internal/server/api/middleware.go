@@ -54,7 +54,7 @@ func methodPaths() map[string]bool {
 		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_discovery_proto,
 		fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
-		fairleadv1.File_fairlead_v1_identity_proto,
+		fairleadv1.File_fairlead_v1_identity_proto, fairleadv1.File_fairlead_v1_job_proto,
 	} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)

@@ -93,7 +93,7 @@ func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairle
 		sources[name] = "" // unknown while the service has no instances
 	}
 	for _, o := range owners {
-		if o.Source != ownership.Host {
+		if o.Source != ownership.Host && o.Source != ownership.Job {
 			sources[o.Service] = o.Source
 		}
 	}

@@ -108,7 +108,7 @@ func (req *logRequest) askLocked(c *conn, tailLines int) *logUpload {
 	q := req.query
 	m := &pb.LogRequest{
 		Id: req.id, Service: q.Service, Instance: q.Instance, TailLines: int32(tailLines), Follow: q.Follow,
-		Revision: q.Revision, Retained: q.SavedLogRevisionUIDs, Previous: q.Previous,
+		Revision: q.Revision, Retained: q.SavedLogRevisionUIDs, Previous: q.Previous, Task: q.Task,
 	}
 	if !q.Since.IsZero() {
 		m.Since = timestamppb.New(q.Since)
@@ -246,6 +246,7 @@ func (req *logRequest) deliver(u *logUpload, m *pb.SendLogRequest) error {
 	for _, l := range m.GetLines() {
 		chunk.lines = append(chunk.lines, service.LogLine{
 			Instance: l.GetInstance(), Revision: l.GetRevision(), Text: string(l.GetText()), Time: l.GetTime().AsTime(),
+			Task: int(l.GetTask()), Attempt: int(l.GetAttempt()),
 		})
 	}
 	if len(chunk.lines) == 0 && !chunk.last {

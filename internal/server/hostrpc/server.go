@@ -43,6 +43,8 @@ type Config struct {
 	Secrets Secrets
 	// OnSecretFetch, if set, is called with the result of each request for a secret.
 	OnSecretFetch func(err error)
+	// JobTasks returns the source of the tasks of jobs. If it is nil, no task can be leased.
+	JobTasks func() JobTasks
 	// Relays, if set, returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
 	// Signer proves which slots were assigned to a host. If it is nil, all host reports are trusted.

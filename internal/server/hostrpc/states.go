@@ -119,7 +119,7 @@ func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.Host
 func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	errs := s.verifyReport(c, r)
 	for i, m := range r.GetInstances() {
-		if m.GetGraceExpired() && errs[i] == nil && s.cfg.OnForcedKill != nil {
+		if m.GetGraceExpired() && !m.GetTask() && errs[i] == nil && s.cfg.OnForcedKill != nil {
 			s.cfg.OnForcedKill(instanceFromProto(m, fleet.Host{Name: c.name}))
 		}
 	}
@@ -138,8 +138,10 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 		a.fullReports++
 	}
 	for _, id := range r.GetRemoved() {
+		if !a.instances[id].Task {
+			a.exited[id] = now
+		}
 		delete(a.instances, id)
-		a.exited[id] = now
 		a.forgetRejectedInstance(id)
 	}
 	// Apply exits first, to free their slots for successors.
@@ -172,7 +174,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	return fleet.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
-		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
+		Task: r.GetTask(), Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
@@ -233,7 +235,11 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		if in.State == fleet.InstanceLive {
 			in.LiveFor += max(until.Sub(t.reportedAt), 0)
 		}
-		st.Instances = append(st.Instances, in)
+		if in.Task {
+			st.Tasks = append(st.Tasks, in)
+		} else {
+			st.Instances = append(st.Instances, in)
+		}
 	}
 	return st
 }
@@ -247,8 +253,8 @@ type CachedLister struct{ server *Server }
 
 // instanceSnapshot caches one host's instances and the IDs of those that recently exited.
 type instanceSnapshot struct {
-	instances []fleet.Instance
-	exited    []string
+	instances, tasks []fleet.Instance
+	exited           []string
 }
 
 // CachedLister returns a host lister for callers that poll often and do not need current uptimes.
@@ -260,10 +266,10 @@ func (l CachedLister) States() []fleet.HostState {
 	return l.server.collectStates(func(a *hostEntry, now time.Time) fleet.HostState {
 		if a.snapshot == nil {
 			st := a.state(now)
-			a.snapshot = &instanceSnapshot{st.Instances, st.RecentlyExited}
+			a.snapshot = &instanceSnapshot{st.Instances, st.Tasks, st.RecentlyExited}
 		}
 		st := a.summary(now)
-		st.Instances, st.RecentlyExited = a.snapshot.instances, a.snapshot.exited
+		st.Instances, st.Tasks, st.RecentlyExited = a.snapshot.instances, a.snapshot.tasks, a.snapshot.exited
 		return st
 	})
 }

@@ -4,6 +4,7 @@ package status
 import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -18,6 +19,7 @@ type Reader struct {
 	*controller.Controller
 	Store         store.Store
 	Discovery     *engine.Engine
+	Jobs          *jobcontroller.Controller
 	GatewayStates func() []routing.GatewayState
 }
 
@@ -29,6 +31,7 @@ func (r Reader) ServiceAlerts(name string) []alert.Alert {
 // Alerts returns the alerts that concern the whole cluster or this replica.
 func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
+	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")

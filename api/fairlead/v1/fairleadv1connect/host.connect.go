@@ -45,6 +45,12 @@ const (
 	// HostControlServiceSendLogProcedure is the fully-qualified name of the HostControlService's
 	// SendLog RPC.
 	HostControlServiceSendLogProcedure = "/fairlead.v1.HostControlService/SendLog"
+	// HostControlServiceLeaseJobTaskProcedure is the fully-qualified name of the HostControlService's
+	// LeaseJobTask RPC.
+	HostControlServiceLeaseJobTaskProcedure = "/fairlead.v1.HostControlService/LeaseJobTask"
+	// HostControlServiceFinishJobTaskProcedure is the fully-qualified name of the HostControlService's
+	// FinishJobTask RPC.
+	HostControlServiceFinishJobTaskProcedure = "/fairlead.v1.HostControlService/FinishJobTask"
 )
 
 // HostControlServiceClient is a client for the fairlead.v1.HostControlService service.
@@ -58,6 +64,11 @@ type HostControlServiceClient interface {
 	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context) *connect.ClientStreamForClient[v1.SendLogRequest, v1.SendLogResponse]
+	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
+	// same attempt again. It fails with PermissionDenied if the worker must stop.
+	LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error)
+	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
+	FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error)
 }
 
 // NewHostControlServiceClient constructs a client for the fairlead.v1.HostControlService service.
@@ -95,6 +106,18 @@ func NewHostControlServiceClient(httpClient connect.HTTPClient, baseURL string, 
 			connect.WithSchema(hostControlServiceMethods.ByName("SendLog")),
 			connect.WithClientOptions(opts...),
 		),
+		leaseJobTask: connect.NewClient[v1.LeaseJobTaskRequest, v1.LeaseJobTaskResponse](
+			httpClient,
+			baseURL+HostControlServiceLeaseJobTaskProcedure,
+			connect.WithSchema(hostControlServiceMethods.ByName("LeaseJobTask")),
+			connect.WithClientOptions(opts...),
+		),
+		finishJobTask: connect.NewClient[v1.FinishJobTaskRequest, v1.FinishJobTaskResponse](
+			httpClient,
+			baseURL+HostControlServiceFinishJobTaskProcedure,
+			connect.WithSchema(hostControlServiceMethods.ByName("FinishJobTask")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -104,6 +127,8 @@ type hostControlServiceClient struct {
 	fetchArtifact *connect.Client[v1.FetchArtifactRequest, v1.FetchArtifactResponse]
 	fetchSecret   *connect.Client[v1.FetchSecretRequest, v1.FetchSecretResponse]
 	sendLog       *connect.Client[v1.SendLogRequest, v1.SendLogResponse]
+	leaseJobTask  *connect.Client[v1.LeaseJobTaskRequest, v1.LeaseJobTaskResponse]
+	finishJobTask *connect.Client[v1.FinishJobTaskRequest, v1.FinishJobTaskResponse]
 }
 
 // Attach calls fairlead.v1.HostControlService.Attach.
@@ -126,6 +151,16 @@ func (c *hostControlServiceClient) SendLog(ctx context.Context) *connect.ClientS
 	return c.sendLog.CallClientStream(ctx)
 }
 
+// LeaseJobTask calls fairlead.v1.HostControlService.LeaseJobTask.
+func (c *hostControlServiceClient) LeaseJobTask(ctx context.Context, req *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error) {
+	return c.leaseJobTask.CallUnary(ctx, req)
+}
+
+// FinishJobTask calls fairlead.v1.HostControlService.FinishJobTask.
+func (c *hostControlServiceClient) FinishJobTask(ctx context.Context, req *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error) {
+	return c.finishJobTask.CallUnary(ctx, req)
+}
+
 // HostControlServiceHandler is an implementation of the fairlead.v1.HostControlService service.
 type HostControlServiceHandler interface {
 	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
@@ -137,6 +172,11 @@ type HostControlServiceHandler interface {
 	FetchSecret(context.Context, *connect.Request[v1.FetchSecretRequest]) (*connect.Response[v1.FetchSecretResponse], error)
 	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error)
+	// LeaseJobTask returns the task that a job's worker must run next. Until FinishJobTask, it returns the
+	// same attempt again. It fails with PermissionDenied if the worker must stop.
+	LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error)
+	// FinishJobTask reports the result of an attempt. Only the first result is accepted.
+	FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error)
 }
 
 // NewHostControlServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -170,6 +210,18 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 		connect.WithSchema(hostControlServiceMethods.ByName("SendLog")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostControlServiceLeaseJobTaskHandler := connect.NewUnaryHandler(
+		HostControlServiceLeaseJobTaskProcedure,
+		svc.LeaseJobTask,
+		connect.WithSchema(hostControlServiceMethods.ByName("LeaseJobTask")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostControlServiceFinishJobTaskHandler := connect.NewUnaryHandler(
+		HostControlServiceFinishJobTaskProcedure,
+		svc.FinishJobTask,
+		connect.WithSchema(hostControlServiceMethods.ByName("FinishJobTask")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/fairlead.v1.HostControlService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case HostControlServiceAttachProcedure:
@@ -180,6 +232,10 @@ func NewHostControlServiceHandler(svc HostControlServiceHandler, opts ...connect
 			hostControlServiceFetchSecretHandler.ServeHTTP(w, r)
 		case HostControlServiceSendLogProcedure:
 			hostControlServiceSendLogHandler.ServeHTTP(w, r)
+		case HostControlServiceLeaseJobTaskProcedure:
+			hostControlServiceLeaseJobTaskHandler.ServeHTTP(w, r)
+		case HostControlServiceFinishJobTaskProcedure:
+			hostControlServiceFinishJobTaskHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -203,4 +259,12 @@ func (UnimplementedHostControlServiceHandler) FetchSecret(context.Context, *conn
 
 func (UnimplementedHostControlServiceHandler) SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.SendLog is not implemented"))
+}
+
+func (UnimplementedHostControlServiceHandler) LeaseJobTask(context.Context, *connect.Request[v1.LeaseJobTaskRequest]) (*connect.Response[v1.LeaseJobTaskResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.LeaseJobTask is not implemented"))
+}
+
+func (UnimplementedHostControlServiceHandler) FinishJobTask(context.Context, *connect.Request[v1.FinishJobTaskRequest]) (*connect.Response[v1.FinishJobTaskResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.HostControlService.FinishJobTask is not implemented"))
 }

@@ -28,15 +28,18 @@ const (
 type InstanceLog struct {
 	ID, Service, Revision, RevisionUID string
 	Token                              string // signed proof that this host may run the instance
-	File                               *File
-	Crashed                            bool // the instance failed and has not been replaced yet
+	File                               *File  `json:"-"`
+	Task, Attempt                      int    // for a job
+	Complete                           bool   `json:"-"` // no more lines will be written
+	Crashed                            bool   // the instance failed and has not been replaced yet
 }
 
 // Sender answers the control plane's log requests.
 type Sender struct {
 	// CurrentLogs returns a new map with the logs of the host's instances, by instance ID.
 	CurrentLogs func() map[string]InstanceLog
-	Archive     ArchiveDir // logs of removed instances of failed revisions
+	Archive     ArchiveDir   // logs of removed instances of failed revisions
+	Tasks       *TaskArchive // logs of finished tasks; may be nil
 }
 
 // Send streams the logs that req selects to the control plane, merged in time order. If req asks to
@@ -46,7 +49,7 @@ func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, re
 	if err != nil {
 		return err
 	}
-	u := &upload{req: req, stream: stream, sources: map[string]*source{}}
+	u := &upload{req: req, stream: stream, sources: map[string]*source{}, completed: map[string]bool{}}
 	defer u.close()
 	for {
 		var logs []InstanceLog
@@ -75,6 +78,9 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot list retained logs: %w", err)
 		}
+		if s.Tasks != nil {
+			retained = append(retained, s.Tasks.list(req.GetRetained())...)
+		}
 		for _, log := range retained {
 			if slices.Contains(req.GetRetained(), log.RevisionUID) {
 				all[log.ID] = log
@@ -84,7 +90,7 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 	var out []InstanceLog
 	for id, log := range all {
 		if log.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
-			(req.GetRevision() == "" || req.GetRevision() == log.Revision) {
+			(req.GetRevision() == "" || req.GetRevision() == log.Revision) && (req.Task == nil || int(req.GetTask()) == log.Task) {
 			out = append(out, log)
 		}
 	}
@@ -93,10 +99,11 @@ func (s Sender) matchingLogs(req *pb.LogRequest) ([]InstanceLog, error) {
 
 // upload is the response to one log request.
 type upload struct {
-	req      *pb.LogRequest
-	stream   pb.HostControlService_SendLogClient
-	sources  map[string]*source // by instance ID
-	caughtUp bool               // the lines that predate the request have been sent
+	req       *pb.LogRequest
+	stream    pb.HostControlService_SendLogClient
+	sources   map[string]*source // by instance ID
+	completed map[string]bool    // instance IDs of the complete logs that have been sent
+	caughtUp  bool               // the lines that predate the request have been sent
 }
 
 // source is an upload's position in one instance's log.
@@ -112,12 +119,17 @@ func (u *upload) sendUnread(logs []InstanceLog) error {
 	for _, src := range u.sources {
 		src.final = true
 	}
+	completed := u.completed
+	u.completed = map[string]bool{} // rebuilt, to forget logs that have been deleted
 	for _, log := range logs {
+		if u.completed[log.ID] = log.Complete; completed[log.ID] {
+			continue
+		}
 		if u.sources[log.ID] == nil {
 			u.sources[log.ID] = &source{}
 		}
 		src := u.sources[log.ID]
-		src.log, src.final = log, !u.req.GetFollow() // the log's token may have been renewed
+		src.log, src.final = log, log.Complete || !u.req.GetFollow() // the log's token may have been renewed
 	}
 	var streams []func() (*pb.LogLine, bool)
 	for _, src := range u.sources {
@@ -189,7 +201,7 @@ func (src *source) nextSince(since *timestamppb.Timestamp) (*pb.LogLine, bool) {
 		if l, src.err = src.next(src.final); src.err == nil && (since == nil || !l.time.Before(since.AsTime())) {
 			return &pb.LogLine{
 				Instance: src.log.ID, Revision: src.log.Revision, AssignmentToken: src.log.Token,
-				Time: timestamppb.New(l.time), Text: l.text,
+				Time: timestamppb.New(l.time), Text: l.text, Task: int32(src.log.Task), Attempt: int32(src.log.Attempt),
 			}, true
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Kinds of store records. Each comment says how records of that kind are named.
@@ -46,6 +47,14 @@ type Job struct {
 	Deleted bool      `json:"deleted,omitempty"`
 	By      string    `json:"by,omitempty"`
 	At      time.Time `json:"at"`
+}
+
+// CheckNotDeleted returns an errcode.Conflict error if the job is being deleted.
+func (j Job) CheckNotDeleted() error {
+	if j.Deleted {
+		return errcode.New(errcode.Conflict, "wait until `fairlead job list` no longer shows it", "job %s is being deleted", j.Name)
+	}
+	return nil
 }
 
 // Status is the controller's record of a job. It is written in every commit that creates a run.

@@ -125,7 +125,7 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		return alert.Alert{}
 	}
 	running := map[string]int{} // process count by service
-	for _, i := range cs.Hosts[host].Instances {
+	for _, i := range slices.Concat(cs.Hosts[host].Instances, cs.Hosts[host].Tasks) {
 		if i.State != fleet.InstanceExited {
 			running[i.Service]++
 		}

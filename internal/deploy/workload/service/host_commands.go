@@ -44,6 +44,28 @@ type Assignment struct {
 	ProbeHostNames []string `json:"probeHostNames,omitempty"`
 	// Token is signed proof that the host may run this instance. It is added just before sending.
 	Token string `json:"token,omitempty"`
+	// Tasks is set if the slot is a worker of a job's run, which Service and Revision then name.
+	Tasks TaskSource `json:"tasks,omitzero"`
+}
+
+// RunsTasks reports whether the slot runs the tasks of a job, rather than keeping one process running.
+func (a Assignment) RunsTasks() bool { return a.Tasks.QueueID != "" }
+
+// TaskSource describes the tasks that a job's worker runs.
+type TaskSource struct {
+	Queue   string        `json:"queue"`
+	QueueID string        `json:"queueID"`
+	Count   int           `json:"count"`   // of the run's tasks
+	Timeout time.Duration `json:"timeout"` // for each attempt
+	// ScheduledTime is the time for which the run was scheduled, in RFC 3339 format, or empty.
+	ScheduledTime string `json:"scheduledTime,omitempty"`
+}
+
+// TaskAttempt is one attempt at a task of a job. Index and Attempt start at 0.
+type TaskAttempt struct {
+	Index   int    `json:"index"`
+	Attempt int    `json:"attempt"`
+	Lease   string `json:"lease"` // identifies the attempt when its result is reported
 }
 
 // Stop asks a host to stop an instance. The host stops giving it new requests, sends SIGTERM once its
@@ -79,12 +101,14 @@ type LogQuery struct {
 	Previous             bool      // read the last failed process of each slot instead
 	// Hosts lists the hosts that should have logs. They are reported if they are skipped.
 	Hosts []string
+	Task  *int32 // the index of a job's task; nil means all
 }
 
 // LogLine is one line of an instance's output.
 type LogLine struct {
 	Instance, Revision, Text string
 	Time                     time.Time // by the host's clock
+	Task, Attempt            int       // for a job
 }
 
 // LogBatch is a part of the response to a [LogQuery].

@@ -87,6 +87,9 @@ func (t *Tx) Delete(kind, name string, expectedVersion uint64) {
 // Add appends already encoded writes to the transaction.
 func (t *Tx) Add(writes ...store.Write) { t.Writes = append(t.Writes, writes...) }
 
+// Err returns the first error in encoding a value. Check it if the transaction is applied without Commit.
+func (t *Tx) Err() error { return t.err }
+
 // Commit applies the transaction at most once, making up to three attempts on store.ErrUnknown. An
 // empty transaction does nothing.
 func (t *Tx) Commit(ctx context.Context, st store.Store) (err error) {

@@ -1,0 +1,66 @@
+package desired
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// DeployJob creates or replaces the job named r.Service. It returns the version of the job's record,
+// and whether that record is new.
+func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
+	spec.Template.Kind = service.JobWorkload
+	if err := cmp.Or(naming.CheckServiceName(r.Service), spec.Validate()); err != nil {
+		return 0, false, err
+	}
+	if err := w.pinImage(ctx, &spec.Template); err != nil {
+		return 0, false, err
+	}
+	defer w.Artifacts.PauseGC()()
+	err = retryOnConflict(func() (err error) {
+		version, changed, err = w.tryDeployJob(ctx, r, spec)
+		return err
+	})
+	return version, changed, err
+}
+
+func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
+	old, version, found, err := records.Get[job.Job](ctx, w.Store, job.KindJob, r.Service)
+	if err := cmp.Or(err, old.CheckNotDeleted()); err != nil {
+		return 0, false, err
+	}
+	if old.Generation != r.ExpectedGeneration {
+		return 0, false, errcode.New(errcode.Conflict, "check `fairlead job status "+r.Service+"`, then retry",
+			"job %s was changed by another request; this change was not applied", r.Service)
+	}
+	if spec.Template, err = w.Secrets.Resolve(ctx, spec.Template); err != nil {
+		return 0, false, err
+	}
+	if found && old.Spec.Equal(spec) {
+		return version, false, nil
+	}
+	var tx records.Tx
+	if err := cmp.Or(w.Secrets.Claim(ctx, &tx, spec.Template), w.Artifacts.CheckUploaded(ctx, spec.Template)); err != nil {
+		return 0, false, err
+	}
+	if !found {
+		claim, err := ownership.Claim(ctx, w.Store, r.Service, ownership.Job)
+		if err != nil {
+			return 0, false, err
+		}
+		tx.Add(claim)
+		if err := w.requireNotExposed(ctx, r.Service, &tx); err != nil {
+			return 0, false, err
+		}
+	}
+	old.Name = r.Service
+	tx.Put(job.KindJob, r.Service, version, old.WithSpec(spec, r.Author))
+	err = tx.Commit(ctx, w.Store)
+	return tx.Sequence, true, err
+}
