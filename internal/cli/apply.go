@@ -92,11 +92,18 @@ func (set manifestSet) printDryRun(c *invocation, cl *client, complete bool) err
 	return nil
 }
 
-// apply sets the secrets, submits each service and then waits for the rollouts.
+// apply sets the secrets and jobs, submits each service and then waits for the rollouts.
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	written, err := c.applySecrets(cl, set.secrets)
 	if err != nil {
 		return c.applyExitError(written, err)
+	}
+	for _, j := range set.jobs {
+		changed, err := j.apply(c, cl)
+		if err != nil {
+			return c.applyExitError(written, fmt.Errorf("job %s: %w", j.Name, err))
+		}
+		written = written || changed
 	}
 	var submitted []applyResult
 	for _, s := range set.services {

@@ -53,9 +53,10 @@ type commands struct {
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
-	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update services from YAML files."`
+	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
+	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
-	Schema   schemaCmd   `cmd:"" group:"Deploy" help:"Print the JSON Schema of service manifests."`
+	Schema   schemaCmd   `cmd:"" minor:"" group:"Deploy" help:"Print the JSON Schema of manifests."`
 	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances."`
 	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace a service's instances one at a time."`
 	Traffic  trafficCmd  `cmd:"" group:"Deploy" help:"Split traffic between revisions, or set tags."`
@@ -78,16 +79,16 @@ type commands struct {
 	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
 	Expose    exposeCmd    `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`
-	Unexpose  unexposeCmd  `cmd:"" group:"Manage" help:"Remove a service's exposure."`
+	Unexpose  unexposeCmd  `cmd:"" minor:"" group:"Manage" help:"Remove a service's exposure."`
 	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
-	Bootstrap bootstrapCmd `cmd:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
+	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
 	Source    sourceCmd    `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
 	Token     tokenCmd     `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
 	Identity  identityCmd  `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
-	Version   versionCmd   `cmd:"" group:"Manage" help:"Print the version."`
+	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`
@@ -193,6 +194,9 @@ func (inv *invocation) run(kctx *kong.Context) error {
 	if cl != nil {
 		cl.close()
 	}
+	if err != nil {
+		err = inv.redirectToJob(kctx.Selected(), err)
+	}
 	return cmp.Or(dialErr, err) // kong prefixes a provider's error with its Go type
 }
 
@@ -279,7 +283,7 @@ func usageHint(err error, args []string) string {
 			return "  put the command after --: fairlead " + service.ShellQuote(args[:i]) + " -- " + service.ShellQuote(args[i:])
 		}
 	}
-	return "Try `fairlead deploy --help`. The command to run must come after --."
+	return fmt.Sprintf("Try `%s --help`. The command to run must come after --.", help)
 }
 
 // missingNameHint explains how to find an omitted service, gateway or host name. It returns "" for
@@ -292,7 +296,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts", "job": "job list"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

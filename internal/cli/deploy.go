@@ -60,7 +60,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	req, err := cmd.prepareRequest(c, cl, base)
+	var req *fairleadv1.DeployRequest
+	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+		req, executable, err = cmd.buildRequest(base, source)
+		return executable, err
+	})
 	if err != nil {
 		return err
 	}
@@ -86,25 +90,25 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
-// prepareRequest builds the deploy request and, if it is valid, uploads the files that it refers to.
-func (cmd *deployCmd) prepareRequest(c *invocation, cl *client, base *fairleadv1.Service) (*fairleadv1.DeployRequest, error) {
-	if dir := cmd.Program.Source; dir == nil || *dir == "" {
-		req, executable, err := cmd.buildRequest(base, "")
+// buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the
+// source directory, or else the executable that build returns.
+func (inv *invocation) buildAndUpload(cl *client, f programFlags, build func(source string) (*artifact, error)) error {
+	if f.Source == nil || *f.Source == "" {
+		executable, err := build("")
 		if err != nil || executable == nil {
-			return req, err
+			return err
 		}
-		return req, c.upload(cl, executable)
+		return inv.upload(cl, executable)
 	}
-	src, err := c.packSource(*cmd.Program.Source)
+	src, err := inv.packSource(*f.Source)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer src.close()
-	req, _, err := cmd.buildRequest(base, src.digest)
-	if err != nil {
-		return nil, err
+	if _, err := build(src.digest); err != nil {
+		return err
 	}
-	return req, c.uploadSource(cl, src)
+	return inv.uploadSource(cl, src)
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {
@@ -192,11 +196,17 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 	if err != nil {
 		return nil, err
 	}
+	return resolveLocalFiles(t, cmd.Command)
+}
+
+// resolveLocalFiles resolves the paths in t that refer to this machine, and validates t. words are the
+// arguments after --. It returns the executable to upload, if any.
+func resolveLocalFiles(t *service.Template, words []string) (executable *artifact, err error) {
 	if !t.IsContainer() && t.Source == "" {
 		if t.Dir, err = absoluteHostDir(t.Dir); err != nil {
 			return nil, err
 		}
-		if executable, err = localArtifact(cmd.Command); err != nil {
+		if executable, err = localArtifact(words); err != nil {
 			return nil, err
 		}
 	}

@@ -51,8 +51,15 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool)
 		fmt.Fprintf(c.env.Stderr, "secret %s would be set; its values are not compared\n", name)
 	}
 	diffs := []manifest.Difference{}
+	for _, j := range set.jobs {
+		rotated, err := c.compareSecrets(cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
+		if err != nil {
+			return false, err
+		}
+		diffs = append(diffs, slices.Concat(manifest.DiffJob(j.base, j.request, showEnv), rotated)...)
+	}
 	for _, s := range set.services {
-		rotated, err := s.compareSecrets(c, cl)
+		rotated, err := c.compareSecrets(cl, s.Name, s.base.GetTemplate(), s.request.GetTemplate())
 		if err != nil {
 			return false, err
 		}
@@ -62,12 +69,12 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool)
 	return len(diffs) > 0, c.out.printDifferences(diffs)
 }
 
-// compareSecrets returns the secrets whose newer versions would cause a new revision of s.
-func (s *manifestService) compareSecrets(c *invocation, cl *client) (diffs []manifest.Difference, _ error) {
-	t := servicepb.TemplateFromProto(s.request.GetTemplate())
-	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(s.base.GetTemplate()))
+// compareSecrets returns the secrets whose newer versions would change the named workload.
+func (inv *invocation) compareSecrets(cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
+	t := servicepb.TemplateFromProto(requested)
+	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(base))
 	for _, ref := range t.Secrets {
-		resp, err := cl.secrets.GetSecret(c.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: ref.Name}))
+		resp, err := cl.secrets.GetSecret(inv.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: ref.Name}))
 		if err = apiError(err); errors.Is(err, errcode.NotFound) {
 			continue
 		} else if err != nil {
@@ -81,7 +88,7 @@ func (s *manifestService) compareSecrets(c *invocation, cl *client) (diffs []man
 		}
 		if keepsTemplate && ref.Version == 0 && latest != ref.ResolvedVersion {
 			diffs = append(diffs, manifest.Difference{
-				Service: s.Name, Field: "secret " + cmp.Or(ref.Path, ref.Env, "*"),
+				Service: name, Field: "secret " + cmp.Or(ref.Path, ref.Env, "*"),
 				Current: fmt.Sprintf("%s:%d", ref.Name, ref.ResolvedVersion), Desired: fmt.Sprintf("%s:%d", ref.Name, latest),
 			})
 		}

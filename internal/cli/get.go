@@ -15,7 +15,7 @@ import (
 )
 
 type getCmd struct {
-	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list all services."`
+	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service or job. Omit it to list all services."`
 	ShowEnv  bool     `name:"show-env" help:"Show the values of environment variables."`
 	Selector []string `short:"l" name:"selector" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
 }

@@ -34,8 +34,13 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	fmt.Fprintln(w, "Fairlead deploys services and routes clients to their healthy instances.")
 	fmt.Fprintln(w, "Usage: fairlead [--api ADDR] [--data DIR] [-o table|json|yaml] COMMAND")
 	group := ""
+	var minor []string // listed by name only, to save lines
 	for _, n := range ctx.Model.Children {
 		if n.Hidden {
+			continue
+		}
+		if n.Tag.Has("minor") {
+			minor = append(minor, n.Name)
 			continue
 		}
 		if n.Group.Title != group {
@@ -44,7 +49,8 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 		}
 		fmt.Fprintf(w, "  %-11s%s\n", n.Name, n.Help)
 	}
-	_, err := fmt.Fprintf(w, "\nRun `fairlead help COMMAND` for flags and examples.\n%s\n", exitCodesHelp)
+	_, err := fmt.Fprintf(w, "\nOther commands: %s.\nRun `fairlead help COMMAND` for flags and examples.\n%s\n",
+		strings.Join(minor, ", "), exitCodesHelp)
 	return err
 }
 

@@ -132,9 +132,7 @@ func (r *logReader) printStream(ctx context.Context, cl *client) error {
 		if err := r.print(msg); err != nil {
 			return err
 		}
-		for _, host := range msg.GetSkippedHosts() {
-			fmt.Fprintf(r.warnings, "warning: lines from host %s are missing: it is disconnected or not responding; run `fairlead hosts`\n", host)
-		}
+		warnSkippedHosts(r.warnings, msg.GetSkippedHosts())
 	}
 	if err := s.Err(); err != nil {
 		return err
@@ -157,16 +155,26 @@ func (r *logReader) print(msg *fairleadv1.StreamLogsResponse) error {
 			r.lastInstance = e.GetInstance()
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
 		}
-		text := e.GetText()
-		if r.out.terminal { // piped output keeps its control characters
-			text = sanitizeKeepColor(text)
-		}
-		if r.cmd.Timestamps {
-			text = r.out.colorize(faint, e.GetTime().AsTime().Format(logTimeLayout)) + " " + text
-		}
-		r.out.line("%s", text)
+		r.out.line("%s", r.out.logText(e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps))
 	}
 	return nil
+}
+
+// logText formats a line that a program wrote at the given time.
+func (p *printer) logText(text string, at time.Time, showTime bool) string {
+	if p.terminal { // piped output keeps its control characters
+		text = sanitizeKeepColor(text)
+	}
+	if showTime {
+		text = p.colorize(faint, at.Format(logTimeLayout)) + " " + text
+	}
+	return text
+}
+
+func warnSkippedHosts(w io.Writer, hosts []string) {
+	for _, host := range hosts {
+		fmt.Fprintf(w, "warning: lines from host %s are missing: it is disconnected or not responding; run `fairlead hosts`\n", host)
+	}
 }
 
 // isDuplicate reports whether e was already printed before a reconnect.

@@ -16,6 +16,7 @@ import (
 // manifestSet is a valid manifest file together with the local programs that it refers to.
 type manifestSet struct {
 	services []*manifestService
+	jobs     []*manifestJob
 	secrets  map[string]manifest.Secret
 }
 
@@ -60,11 +61,19 @@ func (f fileFlag) loadManifests(c *invocation) (manifestSet, error) {
 		}
 		set.services = append(set.services, s)
 	}
+	for _, parsed := range file.Jobs {
+		j := &manifestJob{Job: parsed, program: &manifestService{Service: parsed.Service}}
+		if err := j.program.loadProgram(c, dir); err != nil {
+			set.close()
+			return manifestSet{}, fmt.Errorf("job %s: %w", j.Name, err)
+		}
+		set.jobs = append(set.jobs, j)
+	}
 	return set, nil
 }
 
 func (set manifestSet) close() {
-	for _, s := range set.services {
+	for _, s := range set.programs() {
 		if s.source != nil {
 			s.source.close()
 		}
@@ -119,7 +128,7 @@ func (set manifestSet) buildRequests(c *invocation, cl *client, force bool) erro
 			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)
 		}
 	}
-	return nil
+	return set.buildJobRequests(c, cl, force)
 }
 
 // findService returns the desired state of a service, or nil if there is no such service.

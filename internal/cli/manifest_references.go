@@ -27,7 +27,7 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 		stored[name] = s
 	}
 	complete = true
-	for _, s := range set.services {
+	for _, s := range set.programs() {
 		warn := func(format string, args ...any) {
 			fmt.Fprintln(c.env.Stderr, "warning:", s.Name, sanitize(fmt.Sprintf(format, args...)))
 		}

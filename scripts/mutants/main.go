@@ -108,11 +108,12 @@ func (m *mutant) runTest() (string, error) {
 	cmd := exec.Command("go", "test", "-v", "-count=1", "-failfast", "-timeout=3m", "-tags=integration,slow",
 		// Compilation dominates the run time, so skip optimization and debug information.
 		"-vet=off", "-trimpath", "-gcflags=github.com/fairlead-platform/fairlead/...=-N -l -dwarf=false",
-		"-overlay", overlay, "-run", "^"+strings.ReplaceAll(regexp.QuoteMeta(m.test), "/", "$/^")+"$", "./"+m.pkg)
+		"-run", "^"+strings.ReplaceAll(regexp.QuoteMeta(m.test), "/", "$/^")+"$", "./"+m.pkg)
 	if strings.Contains(source, `"pgregory.net/rapid"`) {
 		cmd.Args = append(cmd.Args, "-rapid.nofailfile", "-rapid.shrinktime=0s")
 	}
-	cmd.Env = append(os.Environ(), "GOGC=400")
+	// GOFLAGS also applies the overlay to the programs that a test builds.
+	cmd.Env = append(os.Environ(), "GOGC=400", "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)
 	output, err := cmd.CombinedOutput()
 	return string(output), err
 }

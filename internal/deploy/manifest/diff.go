@@ -34,8 +34,22 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 	if base.GetDeleted() {
 		base = nil
 	}
-	current, desired := fieldMap(base), fieldMap(applyRequest(base, req))
-	if from, to := base.GetTemplate().GetContainer(), req.GetTemplate().GetContainer(); from.GetDigest() != "" &&
+	before := side{template: base.GetTemplate()}
+	if base != nil {
+		before.fields = Fields(base)
+	}
+	return compare(req.GetService(), before, side{Fields(applyRequest(base, req)), req.GetTemplate()}, showEnv)
+}
+
+// side is a workload's settings before or after a change. It is empty if the workload does not exist.
+type side struct {
+	fields   [][2]string
+	template *fairleadv1.Template
+}
+
+func compare(name string, before, after side, showEnv bool) []Difference {
+	current, desired := before.fieldMap(), after.fieldMap()
+	if from, to := before.template.GetContainer(), after.template.GetContainer(); from.GetDigest() != "" &&
 		to.GetDigest() == "" && from.GetImage() == to.GetImage() && !strings.Contains(to.GetImage(), "@") {
 		current["image digest"], desired["image digest"] = from.GetDigest(), "(the tag is resolved again)"
 	}
@@ -50,7 +64,7 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 		if !showEnv && strings.HasPrefix(field, "env ") {
 			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
 		}
-		out = append(out, Difference{req.GetService(), field, from, to})
+		out = append(out, Difference{name, field, from, to})
 	}
 	return out
 }
@@ -73,18 +87,15 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 	}
 }
 
-// fieldMap returns a service's settings as text by name, with one entry per environment variable.
-func fieldMap(s *fairleadv1.Service) map[string]string {
+// fieldMap returns the settings as text by name, with one entry per environment variable.
+func (s side) fieldMap() map[string]string {
 	out := map[string]string{}
-	if s == nil {
-		return out
-	}
-	for _, f := range Fields(s) {
+	for _, f := range s.fields {
 		out[f[0]] = f[1]
 	}
 	delete(out, "env")
 	delete(out, "image digest") // not known until the deploy
-	for k, v := range s.GetTemplate().GetEnv() {
+	for k, v := range s.template.GetEnv() {
 		out["env "+k] = cmp.Or(v, `""`)
 	}
 	return out

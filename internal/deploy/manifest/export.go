@@ -40,6 +40,10 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 			Percent: int(target.GetPercent()), Tag: target.GetTag(),
 		})
 	}
+	return writeDocument(w, doc)
+}
+
+func writeDocument(w io.Writer, doc any) error {
 	encoder := yaml.NewEncoder(w)
 	encoder.SetIndent(2)
 	return cmp.Or(encoder.Encode(encode(reflect.ValueOf(doc))), encoder.Close())

@@ -21,6 +21,7 @@ import (
 // File is the content of a manifest file.
 type File struct {
 	Services []Service
+	Jobs     []Job
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
 	Secrets map[string]Secret
 }
@@ -48,8 +49,8 @@ func Parse(text []byte) (*File, []Problem) {
 		f.checkConfigMaps(document)
 		r.problems = append(r.problems, document.problems...)
 	}
-	if len(f.Services)+len(f.Secrets) == 0 && !r.failed() {
-		r.add(Invalid, "", "the input contains no services or secrets")
+	if len(f.Services)+len(f.Jobs)+len(f.Secrets) == 0 && !r.failed() {
+		r.add(Invalid, "", "the input contains no workloads or secrets")
 	}
 	slices.SortStableFunc(r.problems, func(a, b Problem) int {
 		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Path, b.Path))
@@ -107,12 +108,14 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	switch kind, core := header.Kind, header.APIVersion == "v1"; {
 	case err != nil || kind == "" || header.APIVersion == "":
 		r.add(Invalid, "", "a manifest must be a mapping with the fields apiVersion and kind")
-	case kind == "List" || kind == "ServiceList":
+	case kind == "List" || kind == "ServiceList" || kind == "JobList":
 		for _, item := range header.Items {
 			reports = append(reports, f.addDocument(&item)...)
 		}
 	case kind == "Service" && (!core || hasKey(&header.Spec, "template")): // a v1 Service has no template
 		f.addService(r, n)
+	case kind == "Job" && !strings.HasPrefix(header.APIVersion, "batch/"):
+		f.addJob(r, n)
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -123,7 +126,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Secret or a ConfigMap",
+		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Job of Cloud Run, a Secret or a ConfigMap",
 			header.APIVersion, kind, nativeAPIVersion)
 	}
 	return append(reports, r)
@@ -143,10 +146,16 @@ func (f *File) addService(r *report, n *yaml.Node) {
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
 		return
 	}
-	if slices.ContainsFunc(f.Services, func(s Service) bool { return s.Name == doc.Metadata.Name }) {
-		r.add(Invalid, "metadata.name", "duplicate service %s; names must be unique across namespaces", doc.Metadata.Name)
-	}
+	f.checkName(r, doc.Metadata.Name)
 	f.Services = append(f.Services, convert(r, doc))
+}
+
+// checkName refuses a name that another workload in the file has.
+func (f *File) checkName(r *report, name string) {
+	if slices.ContainsFunc(f.Services, func(s Service) bool { return s.Name == name }) ||
+		slices.ContainsFunc(f.Jobs, func(j Job) bool { return j.Name == name }) {
+		r.add(Invalid, "metadata.name", "duplicate name %s; names must be unique across kinds and namespaces", name)
+	}
 }
 
 // configMapPrefix turns the name of a ConfigMap into the name of the secret that stores it.

@@ -65,7 +65,7 @@ var keyRules = []struct {
 
 	{cloudRun, "client-name client-version description launch-stage startupProbeType", stores},
 	{"client.knative.dev/", "nonce updateTimestamp user-image", stores},
-	{cloudRun, "ingress-status operation-id satisfiesPzs urls", discards},
+	{cloudRun, "creator ingress-status lastModifier lastUpdatedTime operation-id satisfiesPzs urls", discards},
 	{serving, "creator lastModifier", discards},
 	{"cloud.googleapis.com/", "location", discards},
 	{"kubectl.kubernetes.io/", "last-applied-configuration", discards}, // it repeats environment values

@@ -9,13 +9,17 @@ import (
 
 type schema = map[string]any
 
-// Schema returns the JSON Schema of a Service document. It covers the names and types of fields;
+// Schema returns the JSON Schema of a workload document. It covers the names and types of fields;
 // [Parse] also checks their values and how they combine.
 func Schema() ([]byte, error) {
 	definitions := schema{}
 	root := objectSchema(reflect.TypeFor[serviceDocument](), definitions)
+	root = schema{
+		"if":   schema{"properties": schema{"kind": schema{"const": "Job"}}, "required": []string{"kind"}},
+		"then": objectSchema(reflect.TypeFor[jobDocument](), definitions), "else": root,
+	}
 	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
-	root["title"] = "Fairlead service manifest"
+	root["title"] = "Fairlead manifest"
 	text, err := json.MarshalIndent(root, "", "  ")
 	return append(text, '\n'), err
 }

@@ -21,9 +21,14 @@ func TestSchema_IsCurrent(t *testing.T) {
 
 // TestSchema_AgreesWithDecoder gives each field of a manifest values of several types in turn.
 func TestSchema_AgreesWithDecoder(t *testing.T) {
+	checkSchema[serviceDocument](t, "testdata/cloud-run.yaml")
+	checkSchema[jobDocument](t, "testdata/cloud-run-job.yaml")
+}
+
+func checkSchema[Document any](t *testing.T, file string) {
 	var s jsonschema.Schema
 	var document any
-	err := errors.Join(json.Unmarshal(readFile(t, schemaFile), &s), yaml.Unmarshal(readFile(t, "testdata/cloud-run.yaml"), &document))
+	err := errors.Join(json.Unmarshal(readFile(t, schemaFile), &s), yaml.Unmarshal(readFile(t, file), &document))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +42,7 @@ func TestSchema_AgreesWithDecoder(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := report{lines: map[string]int{}}
-		r.decode("", &n, reflect.ValueOf(&serviceDocument{}).Elem())
+		r.decode("", &n, reflect.ValueOf(new(Document)).Elem())
 		if err := resolved.Validate(document); (err != nil) != r.failed() {
 			t.Errorf("%s: %v: the schema reports %v, and the decoder %v", field, value, err, r.problems)
 		}

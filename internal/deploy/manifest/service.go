@@ -50,7 +50,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	if current.GetDeleted() {
 		current = nil
 	}
-	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(t.Env, current)); err != nil {
+	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(t.Env, current.GetTemplate())); err != nil {
 		return nil, err
 	}
 	base := servicepb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
@@ -92,13 +92,13 @@ func (s Service) checkNamespace(current *fairleadv1.Service) error {
 	return errcode.New(errcode.Exists, hint, "the name is taken by a service in namespace %s", have)
 }
 
-func restoreRedacted(env map[string]string, current *fairleadv1.Service) error {
+func restoreRedacted(env map[string]string, current *fairleadv1.Template) error {
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		if env[name] != Redacted {
 			continue
 		}
 		var ok bool
-		if env[name], ok = current.GetTemplate().GetEnv()[name]; !ok {
+		if env[name], ok = current.GetEnv()[name]; !ok {
 			return errcode.New(errcode.Invalid, "fill in the value, or export the manifest with --show-env",
 				"the value of %s is hidden, and there is no deployed value to keep", name)
 		}

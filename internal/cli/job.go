@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/alecthomas/kong"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type jobCmd struct {
+	Deploy  jobDeployCmd  `cmd:"" help:"Create or update a job. Existing runs are not affected."`
+	Run     jobRunCmd     `cmd:"" help:"Start a run of a job."`
+	List    jobListCmd    `cmd:"" help:"List jobs."`
+	Runs    jobRunsCmd    `cmd:"" help:"List a job's runs, newest first."`
+	Status  jobStatusCmd  `cmd:"" help:"Show a job's schedule and latest run, or one run's tasks."`
+	Logs    jobLogsCmd    `cmd:"" help:"Print the output of a run's tasks."`
+	Cancel  jobCancelCmd  `cmd:"" help:"Cancel a run, or all unfinished runs of a job."`
+	Suspend jobSuspendCmd `cmd:"" help:"Stop a job's schedule from creating runs."`
+	Resume  jobResumeCmd  `cmd:"" help:"Resume a suspended schedule."`
+	Delete  jobDeleteCmd  `cmd:"" help:"Cancel a job's runs, and delete the job with its history."`
+}
+
+type jobName struct {
+	Name string `arg:"" noun:"job" help:"Name of the job."`
+}
+
+type jobSuspendCmd struct{ jobName }
+
+func (cmd *jobSuspendCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.SuspendJobRequest{Job: cmd.Name, Suspend: true}
+	return callAndPrint(c, cl.jobs.SuspendJob, req, func(*fairleadv1.SuspendJobResponse) {
+		c.out.line("schedule of %s suspended; unfinished runs continue. To resume: fairlead job resume %s", cmd.Name, cmd.Name)
+	})
+}
+
+type jobResumeCmd struct{ jobName }
+
+func (cmd *jobResumeCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.jobs.SuspendJob, &fairleadv1.SuspendJobRequest{Job: cmd.Name}, func(m *fairleadv1.SuspendJobResponse) {
+		c.out.line("schedule of %s resumed; next run: %s", cmd.Name, nextRunText(m.GetJob()))
+	})
+}
+
+type jobCancelCmd struct {
+	Name   string `arg:"" name:"job|run" noun:"job" help:"Name of a run, or of a job to cancel all of its unfinished runs."`
+	NoWait bool   `name:"no-wait" help:"Return without waiting for the tasks to stop."`
+}
+
+func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.jobs.CancelRun(c.ctx, connect.NewRequest(&fairleadv1.CancelRunRequest{Run: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	var lines []string
+	for _, name := range resp.Msg.GetRuns() {
+		if cmd.NoWait {
+			lines = append(lines, name+" is being cancelled")
+			continue
+		}
+		run, err := c.awaitRun(cl, name, func(*fairleadv1.Run) {})
+		if err != nil {
+			return err
+		}
+		lines = append(lines, runSummary(run))
+	}
+	return printMessage(c.out, resp.Msg, func(*fairleadv1.CancelRunResponse) {
+		if len(lines) == 0 {
+			c.out.line("Nothing to cancel: %s is not running.", cmd.Name)
+		}
+		for _, line := range lines {
+			c.out.line("%s", line)
+		}
+	})
+}
+
+type jobDeleteCmd struct {
+	jobName
+	NoWait bool `name:"no-wait" help:"Return without waiting for the tasks to stop."`
+}
+
+func (cmd *jobDeleteCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.jobs.DeleteJob(c.ctx, connect.NewRequest(&fairleadv1.DeleteJobRequest{Job: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	outcome := "is being deleted"
+	if !cmd.NoWait {
+		outcome = "deleted"
+		err = c.pollJobAPI("the deletion", cmd.Name, func() (bool, error) {
+			job, err := c.findJob(cl, cmd.Name)
+			return !job.GetDeleting(), err
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return printMessage(c.out, resp.Msg, func(*fairleadv1.DeleteJobResponse) { c.out.line("%s %s", cmd.Name, outcome) })
+}
+
+// findJob returns the named job, or nil if there is none.
+func (inv *invocation) findJob(cl *client, name string) (*fairleadv1.Job, error) {
+	resp, err := cl.jobs.GetJob(inv.ctx, connect.NewRequest(&fairleadv1.GetJobRequest{Job: name}))
+	if err = apiError(err); errors.Is(err, errcode.NotFound) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return resp.Msg.GetJob(), nil
+}
+
+// redirectToJob handles a service command that failed with err because its argument names a job. It
+// runs the equivalent job command, or names it. In any other case it returns err.
+func (inv *invocation) redirectToJob(command *kong.Node, err error) error {
+	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 || command.Positional[0].Tag.Get("noun") != "service" {
+		return err
+	}
+	cl, dialErr := inv.dial()
+	if dialErr != nil {
+		return err
+	}
+	defer cl.close()
+	name := command.Positional[0].Target.String()
+	job, _ := inv.findJob(cl, name) // err is the better explanation if this fails too
+	hint := "see `fairlead job --help`"
+	switch path := command.Path(); {
+	case job == nil:
+		return err
+	case path == "get":
+		return inv.printJobSpec(job, inv.opts.Get.ShowEnv)
+	case path == "status" || path == "explain":
+		return inv.showJob(cl, job)
+	case path == "logs" || path == "delete" || path == "deploy":
+		hint = fmt.Sprintf("use `fairlead job %s %s`", path, name)
+	}
+	return errcode.New(errcode.Invalid, hint, "%s is a job, not a service", name)
+}
+
+// nextRunText returns the job's next scheduled time, or why it has none.
+func nextRunText(job *fairleadv1.Job) string {
+	if job.GetSpec().GetSchedule().GetSuspended() {
+		return "suspended"
+	}
+	return orDash(cmp.Or(nextRunTimes(job)...))
+}
+
+// nextRunTimes formats the job's next scheduled times in the schedule's time zone.
+func nextRunTimes(job *fairleadv1.Job) (times []string) {
+	for _, t := range job.GetNextRunTimes() {
+		times = append(times, scheduledTimeText(t.AsTime(), job.GetSpec().GetSchedule()))
+	}
+	return times
+}
+
+func scheduledTimeText(t time.Time, schedule *fairleadv1.JobSchedule) string {
+	if zone, err := time.LoadLocation(schedule.GetTimeZone()); err == nil { // otherwise t stays in UTC
+		t = t.In(zone)
+	}
+	return t.Format("2006-01-02 15:04:05 MST")
+}

@@ -1,0 +1,172 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+type jobDeployCmd struct {
+	Name    string   `arg:"" noun:"job" help:"Name of the job. Must be a DNS label."`
+	Command []string `arg:"" optional:"" help:"Command and arguments of each task, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. A task reads its number from $$FAIRLEAD_TASK_INDEX, and succeeds by exiting with 0. Optional for an existing job."`
+
+	Program     programFlags     `embed:"" group:"Program"`
+	Environment environmentFlags `embed:"" group:"Environment"`
+
+	Tasks       *int32         `name:"tasks" group:"Tasks" placeholder:"N" help:"Number of tasks in a run. Default: 1."`
+	Parallelism *int32         `name:"parallelism" group:"Tasks" placeholder:"N" help:"Maximum number of tasks that run at once. Default (0): up to 100."`
+	MaxRetries  *int32         `name:"max-retries" group:"Tasks" placeholder:"N" help:"Number of times that a failed task is retried. Default: 3."`
+	TaskTimeout *time.Duration `name:"task-timeout" group:"Tasks" placeholder:"D" help:"Time limit of each attempt. Default: 10m."`
+	GracePeriod *time.Duration `name:"grace-period" group:"Tasks" placeholder:"D" help:"Time from SIGTERM to SIGKILL when a task times out or is cancelled. Default: 10s."`
+
+	Limits   limitFlags    `embed:"" group:"Limits"`
+	Schedule scheduleFlags `embed:"" group:"Schedule"`
+
+	Queue        *string  `name:"queue" group:"Job" enum:"shared,per-run" placeholder:"MODE" help:"Either shared, under which runs take turns, or per-run, which lets them overlap. Default: shared."`
+	HistoryLimit *int32   `name:"history-limit" group:"Job" placeholder:"N" help:"Number of finished runs to keep. Default: 20."`
+	Label        []string `name:"label" group:"Job" sep:"none" placeholder:"K=V" help:"Set a label of the job; K- removes it. May be repeated."`
+	Start        bool     `name:"run" group:"Job" help:"Also start a run."`
+	Wait         bool     `name:"wait" group:"Job" help:"Also start a run and wait for it; exit 1 unless it succeeds."`
+}
+
+// Run uploads the program and stores the job. The change is rejected if someone else has changed the
+// job since Run read its settings.
+func (cmd *jobDeployCmd) Run(c *invocation) error {
+	if err := cmd.checkFlags(c); err != nil {
+		return err
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	base, err := c.findJob(cl, cmd.Name)
+	if err != nil {
+		return err
+	}
+	req := &fairleadv1.DeployJobRequest{Job: cmd.Name, ExpectedGeneration: base.GetGeneration()}
+	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+		req.Spec, executable, err = cmd.buildSpec(base.GetSpec(), source)
+		return executable, err
+	})
+	if err != nil {
+		return err
+	}
+	resp, err := cl.jobs.DeployJob(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return apiError(err)
+	}
+	if !cmd.Start && !cmd.Wait {
+		return c.printDeployedJob(resp.Msg)
+	}
+	if c.out.isTable() { // otherwise the run is the only document on standard output
+		sanitizeFields(resp.Msg)
+		c.out.line("%s", deployedJobText(resp.Msg))
+	}
+	return c.applyExitError(true, (&jobRunCmd{jobName: jobName{cmd.Name}, Wait: cmd.Wait}).Run(c, cl))
+}
+
+func (cmd *jobDeployCmd) checkFlags(c *invocation) error {
+	switch {
+	case len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--"):
+		return naming.Invalidf(fmt.Sprintf("fairlead job deploy %s -- %s", cmd.Name, service.ShellQuote(cmd.Command)),
+			"the command must come after --")
+	case cmd.HistoryLimit != nil && *cmd.HistoryLimit < 1:
+		return naming.Invalidf("set --history-limit to 1 or more", "invalid history limit %d", *cmd.HistoryLimit)
+	}
+	return cmp.Or(naming.CheckServiceName(cmd.Name), checkTaskFlags(cmd.Tasks, cmd.TaskTimeout))
+}
+
+// checkTaskFlags rejects explicit zeros, which the API would take for the defaults.
+func checkTaskFlags(tasks *int32, timeout *time.Duration) error {
+	switch {
+	case tasks != nil && *tasks < 1:
+		return naming.Invalidf("set --tasks to 1 or more", "invalid task count %d", *tasks)
+	case timeout != nil && *timeout <= 0:
+		return naming.Invalidf("every task has a time limit; use a duration such as 10m or 24h", "invalid task timeout %s", *timeout)
+	}
+	return nil
+}
+
+// buildSpec applies the flags to base, which is nil for a new job. source is the digest of --source. It
+// also returns the executable to upload, if any.
+func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fairleadv1.JobSpec, *artifact, error) {
+	spec := cmp.Or(proto.CloneOf(base), &fairleadv1.JobSpec{})
+	setIfGiven(&spec.Tasks, cmd.Tasks)
+	setIfGiven(&spec.Parallelism, cmd.Parallelism)
+	setIfGiven(&spec.QueueMode, cmd.Queue)
+	setIfGiven(&spec.HistoryLimit, cmd.HistoryLimit)
+	spec.MaxRetries = cmp.Or(cmd.MaxRetries, spec.MaxRetries)
+	if cmd.TaskTimeout != nil {
+		spec.TaskTimeout = durationpb.New(*cmd.TaskTimeout)
+	}
+	spec.Labels = map[string]string{}
+	maps.Copy(spec.Labels, base.GetLabels())
+
+	t := servicepb.TemplateFromProto(spec.GetTemplate())
+	t.Kind = service.JobWorkload
+	setIfGiven(&t.GracePeriod, cmd.GracePeriod)
+	err := cmp.Or(editMap(spec.Labels, "--label", cmd.Label), cmd.Schedule.apply(spec),
+		cmd.Program.apply(&t, cmd.Command, source), cmd.Environment.apply(&t), cmd.Limits.apply(&t))
+	if err != nil {
+		return nil, nil, err
+	}
+	executable, err := resolveLocalFiles(&t, cmd.Command)
+	spec.Template = servicepb.TemplateProto(t)
+	return spec, executable, err
+}
+
+type scheduleFlags struct {
+	Cron     *string `name:"schedule" placeholder:"CRON" help:"When to run: five cron fields such as '0 3 * * *', or @hourly, @daily or '@every 90s'. An empty value removes the schedule."`
+	TimeZone *string `name:"time-zone" placeholder:"ZONE" help:"Time zone of the schedule, such as Europe/Berlin. Default: UTC."`
+	Overlap  *string `name:"overlap" enum:"skip,wait,replace,allow" placeholder:"POLICY" help:"What to do if a run is due while another is unfinished: skip it, wait, replace the other, or allow both, which needs --queue per-run. Default: skip."`
+	CatchUp  *string `name:"catch-up" enum:"latest,none,all" placeholder:"POLICY" help:"Which of the times missed during an outage get a run: latest, none or all. Default: latest."`
+}
+
+func (f scheduleFlags) apply(spec *fairleadv1.JobSpec) error {
+	s := cmp.Or(spec.GetSchedule(), &fairleadv1.JobSchedule{})
+	if setIfGiven(&s.Cron, f.Cron); s.GetCron() == "" {
+		if spec.Schedule = nil; cmp.Or(f.TimeZone, f.Overlap, f.CatchUp) != nil {
+			return naming.Invalidf("add a schedule, such as --schedule '0 3 * * *'", "--time-zone, --overlap and --catch-up need a schedule")
+		}
+		return nil
+	}
+	setIfGiven(&s.TimeZone, f.TimeZone)
+	setIfGiven(&s.Overlap, f.Overlap)
+	setIfGiven(&s.CatchUp, f.CatchUp)
+	spec.Schedule = s
+	return nil
+}
+
+func (inv *invocation) printDeployedJob(resp *fairleadv1.DeployJobResponse) error {
+	redactSpec(resp.GetJob().GetSpec())
+	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
+		inv.out.line("%s", deployedJobText(m))
+		switch job := m.GetJob(); {
+		case job.GetSpec().GetSchedule() == nil:
+			inv.out.line("To run it: fairlead job run %s --wait", job.GetName())
+		case job.GetSpec().GetSchedule().GetSuspended():
+			inv.out.line("Its schedule is suspended. To resume: fairlead job resume %s", job.GetName())
+		default:
+			inv.out.line("Next run: %s", nextRunText(job))
+		}
+	})
+}
+
+func deployedJobText(m *fairleadv1.DeployJobResponse) string {
+	if m.GetUnchanged() {
+		return fmt.Sprintf("job %s is already up to date", m.GetJob().GetName())
+	}
+	return fmt.Sprintf("job %s deployed (generation %d)", m.GetJob().GetName(), m.GetJob().GetGeneration())
+}

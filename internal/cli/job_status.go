@@ -1,0 +1,261 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type jobListCmd struct{}
+
+func (*jobListCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.jobs.ListJobs(c.ctx, connect.NewRequest(&fairleadv1.ListJobsRequest{}))
+	if err != nil {
+		return apiError(err)
+	}
+	for _, job := range resp.Msg.GetJobs() {
+		redactSpec(job.GetSpec())
+	}
+	return printMessage(c.out, resp.Msg, func(m *fairleadv1.ListJobsResponse) {
+		if len(m.GetJobs()) == 0 {
+			c.out.line("No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`.")
+			return
+		}
+		var rows [][]string
+		for _, job := range m.GetJobs() {
+			state := runStateText(job.GetLatestRun())
+			if job.GetDeleting() {
+				state = "deleting"
+			}
+			rows = append(rows, []string{
+				job.GetName(), fmt.Sprint(max(job.GetSpec().GetTasks(), 1)), orDash(job.GetSpec().GetSchedule().GetCron()),
+				nextRunText(job), orDash(job.GetLatestRun().GetName()), state,
+			})
+		}
+		c.out.printTable("JOB TASKS SCHEDULE NEXT LATEST STATE", rows)
+	})
+}
+
+type jobRunsCmd struct{ jobName }
+
+func (cmd *jobRunsCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.jobs.ListRuns, &fairleadv1.ListRunsRequest{Job: cmd.Name}, func(m *fairleadv1.ListRunsResponse) {
+		if len(m.GetRuns()) == 0 {
+			c.out.line("No runs found. Start one with `fairlead job run %s`.", cmd.Name)
+			return
+		}
+		var rows [][]string
+		for _, run := range m.GetRuns() {
+			rows = append(rows, []string{
+				run.GetName(), runStateText(run), fmt.Sprintf("%d/%d", run.GetCounts().GetSucceeded(), totalTasks(run)),
+				fmt.Sprint(run.GetCounts().GetFailed()), formatTime(run.GetCreatedAt()), orDash(runDurationText(run)),
+				cmp.Or(run.GetCreatedBy(), "schedule"),
+			})
+		}
+		c.out.printTable("RUN STATE SUCCEEDED FAILED CREATED DURATION BY", rows)
+	})
+}
+
+type jobStatusCmd struct {
+	Name string `arg:"" name:"job|run" noun:"job" help:"Name of a job or a run."`
+}
+
+func (cmd *jobStatusCmd) Run(c *invocation, cl *client) error {
+	// The run comes first because its name may be too long for a job.
+	resp, err := cl.jobs.GetRun(c.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: cmd.Name}))
+	if err = apiError(err); err == nil && resp.Msg.GetRun().GetName() == cmd.Name {
+		redactSpec(resp.Msg.GetRun().GetSpec())
+		return printMessage(c.out, resp.Msg.GetRun(), c.out.printRun)
+	}
+	job, jobErr := c.findJob(cl, cmd.Name)
+	if job == nil {
+		return cmp.Or[error](err, jobErr, errcode.New(errcode.NotFound, "run `fairlead job list`", "job %s does not exist", cmd.Name))
+	}
+	return c.showJob(cl, job)
+}
+
+// showJob prints a job's status, including the tasks of its latest run.
+func (inv *invocation) showJob(cl *client, job *fairleadv1.Job) error {
+	if latest := job.GetLatestRun(); latest != nil {
+		resp, err := cl.jobs.GetRun(inv.ctx, connect.NewRequest(&fairleadv1.GetRunRequest{Run: latest.GetName()}))
+		if err = apiError(err); err == nil {
+			job.LatestRun = resp.Msg.GetRun()
+		} else if !errors.Is(err, errcode.NotFound) { // it may just have left the history
+			return err
+		}
+	}
+	redactSpec(job.GetSpec())
+	redactSpec(job.GetLatestRun().GetSpec())
+	return printMessage(inv.out, job, inv.out.printJob)
+}
+
+// redactSpec hides the values of environment variables in spec, which may be nil.
+func redactSpec(spec *fairleadv1.JobSpec) {
+	for name := range spec.GetTemplate().GetEnv() {
+		spec.Template.Env[name] = manifest.Redacted
+	}
+}
+
+// field prints a named value of a job or run, unless it is empty.
+func (p *printer) field(name, value string) {
+	if value != "" {
+		p.line("%-14s %s", name, value)
+	}
+}
+
+func (p *printer) printJob(job *fairleadv1.Job) {
+	p.field("job", job.GetName())
+	p.field("generation", generationText(job))
+	if job.GetDeleting() {
+		p.field("deleting", "in progress")
+	}
+	if s := job.GetSpec().GetSchedule(); s != nil {
+		p.field("schedule", fmt.Sprintf("%s in %s; overlap: %s, catch-up: %s", s.GetCron(),
+			cmp.Or(s.GetTimeZone(), "UTC"), cmp.Or(s.GetOverlap(), "skip"), cmp.Or(s.GetCatchUp(), "latest")))
+		if s.GetSuspended() {
+			p.field("suspended", "to resume: fairlead job resume "+job.GetName())
+		}
+		label := "next runs"
+		for _, t := range nextRunTimes(job) {
+			p.field(label, t)
+			label = ""
+		}
+	}
+	if n := job.GetUnfinishedRuns(); n > 1 {
+		p.field("unfinished", fmt.Sprintf("%d runs; see `fairlead job runs %s`", n, job.GetName()))
+	}
+	for _, c := range job.GetConditions() {
+		p.field("note", c.GetMessage())
+	}
+	if job.GetLatestRun() == nil {
+		p.field("run", "none yet; to start one: fairlead job run "+job.GetName())
+		return
+	}
+	p.line("")
+	p.printRun(job.GetLatestRun())
+}
+
+func generationText(job *fairleadv1.Job) string {
+	return fmt.Sprintf("%d, by %s at %s", job.GetGeneration(), orDash(job.GetUpdatedBy()), formatTime(job.GetUpdatedAt()))
+}
+
+func (p *printer) printRun(run *fairleadv1.Run) {
+	spec, origin := run.GetSpec(), "by "+run.GetCreatedBy()
+	if at := run.GetScheduledFor(); at != nil {
+		origin = "scheduled for " + scheduledTimeText(at.AsTime(), spec.GetSchedule())
+	}
+	p.field("run", run.GetName())
+	p.field("state", runStateText(run))
+	p.field("created", formatTime(run.GetCreatedAt())+", "+origin)
+	p.field("duration", runDurationText(run))
+	p.field("tasks", taskCountsText(run))
+	p.field("settings", fmt.Sprintf("parallelism %d, max retries %d, timeout %s, %s queue",
+		spec.GetParallelism(), spec.GetMaxRetries(), shortDuration(spec.GetTaskTimeout().AsDuration()), spec.GetQueueMode()))
+	for _, c := range run.GetConditions() {
+		p.field("note", c.GetMessage())
+	}
+	p.printTasks(run)
+}
+
+// printTasks lists the run's failed, running and retrying tasks, and how to read their logs.
+func (p *printer) printTasks(run *fairleadv1.Run) {
+	const maxRows = 20
+	tasks := run.GetTasks()
+	if len(tasks) == 0 {
+		return
+	}
+	var rows [][]string
+	for _, t := range tasks[:min(len(tasks), maxRows)] {
+		state := t.GetState()
+		if wait := time.Until(t.GetRetryAt().AsTime()).Round(time.Second); wait > 0 {
+			state += " in " + shortDuration(wait)
+		}
+		rows = append(rows, []string{
+			fmt.Sprint(t.GetIndex()), state, fmt.Sprint(t.GetAttempts()), orDash(t.GetHost()),
+			orDash(strings.Join(strings.Fields(t.GetLastError()), " ")),
+		})
+	}
+	p.line("")
+	p.printTable("TASK STATE ATTEMPTS HOST ERROR", rows)
+	c := run.GetCounts()
+	if more := int(c.GetFailed()+c.GetRunning()+c.GetRetrying()) - len(rows); more > 0 {
+		p.line("and %d more", more)
+	}
+	p.line("To see a task's output: fairlead job logs %s --task %d", run.GetName(), tasks[0].GetIndex())
+}
+
+// printJobSpec prints a job's definition. In YAML, that is its manifest.
+func (inv *invocation) printJobSpec(job *fairleadv1.Job, showEnv bool) error {
+	redactSpec(job.GetLatestRun().GetSpec())
+	if !showEnv {
+		redactSpec(job.GetSpec())
+	}
+	if inv.out.format == "yaml" {
+		return manifest.ExportJob(inv.out, job)
+	}
+	return printMessage(inv.out, job, func(job *fairleadv1.Job) {
+		inv.out.field("job", job.GetName())
+		inv.out.field("generation", generationText(job))
+		for _, f := range manifest.JobFields(job.GetSpec()) {
+			inv.out.field(f[0], f[1])
+		}
+	})
+}
+
+func runStateText(run *fairleadv1.Run) string {
+	if run == nil {
+		return "-"
+	}
+	return strings.ToLower(strings.TrimPrefix(run.GetState().String(), "RUN_STATE_"))
+}
+
+// runDurationText returns how long the run has taken, or "" if it has not started.
+func runDurationText(run *fairleadv1.Run) string {
+	if run.GetStartedAt() == nil {
+		return ""
+	}
+	end := time.Now()
+	if run.GetFinishedAt() != nil {
+		end = run.GetFinishedAt().AsTime()
+	}
+	return formatDuration(max(end.Sub(run.GetStartedAt().AsTime()), 0))
+}
+
+// runSummary describes a finished run in one line.
+func runSummary(run *fairleadv1.Run) string {
+	text := run.GetName() + " " + runStateText(run)
+	if took := runDurationText(run); took != "" {
+		text += " after " + took
+	}
+	return text + ": " + taskCountsText(run)
+}
+
+func totalTasks(run *fairleadv1.Run) int32 {
+	c := run.GetCounts()
+	return c.GetPending() + c.GetRunning() + c.GetRetrying() + c.GetSucceeded() + c.GetFailed()
+}
+
+func taskCountsText(run *fairleadv1.Run) string {
+	c := run.GetCounts()
+	text := fmt.Sprintf("%d/%d tasks succeeded", c.GetSucceeded(), totalTasks(run))
+	add := func(n int32, state string) {
+		if n > 0 {
+			text += fmt.Sprintf(", %d %s", n, state)
+		}
+	}
+	add(c.GetFailed(), "failed")
+	add(c.GetRunning(), "running")
+	add(c.GetRetrying(), "retrying")
+	if isFinished(run) {
+		add(c.GetPending(), "cancelled")
+	}
+	return text
+}

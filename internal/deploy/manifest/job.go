@@ -1,0 +1,242 @@
+package manifest
+
+import (
+	"cmp"
+	"io"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// A job's settings that Cloud Run lacks are annotations, so that Cloud Run still accepts the manifest.
+const (
+	scheduleKey     = "fairlead.dev/schedule"
+	timeZoneKey     = "fairlead.dev/time-zone"
+	overlapKey      = "fairlead.dev/overlap"
+	catchUpKey      = "fairlead.dev/catch-up"
+	queueModeKey    = "fairlead.dev/queue-mode"
+	historyLimitKey = "fairlead.dev/history-limit"
+)
+
+var jobKeys = []string{scheduleKey, timeZoneKey, overlapKey, catchUpKey, queueModeKey, historyLimitKey}
+
+const (
+	executionPath = "spec.template.spec"
+	taskPath      = executionPath + ".template.spec"
+)
+
+// Job is the state that a Job manifest requests.
+type Job struct {
+	// Service holds the name, labels, annotations and program.
+	Service
+
+	spec *fairleadv1.JobSpec // the other settings
+}
+
+func (f *File) addJob(r *report, n *yaml.Node) {
+	var doc jobDocument
+	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
+		return
+	}
+	f.checkName(r, doc.Metadata.Name)
+	run, task := doc.Spec.Template.Spec, doc.Spec.Template.Spec.Template.Spec
+	spec := &fairleadv1.JobSpec{Tasks: wire.ClampInt32(run.TaskCount), Parallelism: wire.ClampInt32(run.Parallelism)}
+	if task.MaxRetries != nil {
+		spec.MaxRetries = new(wire.ClampInt32(*task.MaxRetries))
+	}
+	if task.Timeout != 0 {
+		spec.TaskTimeout = durationpb.New(task.Timeout.duration())
+	}
+	takeJobAnnotations(r, doc.Metadata.Annotations, spec)
+	dropServiceSettings(r, &doc)
+	job := Job{convertTask(r, doc), spec}
+	job.template.Kind = service.JobWorkload
+	f.Jobs = append(f.Jobs, job)
+}
+
+// takeJobAnnotations moves Fairlead's settings from annotations to spec.
+func takeJobAnnotations(r *report, annotations map[string]string, spec *fairleadv1.JobSpec) {
+	at := func(key string) string { return elementPath("metadata.annotations", key) }
+	spec.QueueMode = annotations[queueModeKey]
+	if text, ok := annotations[historyLimitKey]; ok {
+		n, err := strconv.ParseInt(text, 10, 32)
+		if spec.HistoryLimit = int32(n); err != nil || n < 1 {
+			r.add(Invalid, at(historyLimitKey), "must be a whole number of at least 1")
+		}
+	}
+	if cron := annotations[scheduleKey]; cron != "" {
+		spec.Schedule = &fairleadv1.JobSchedule{
+			Cron: cron, TimeZone: annotations[timeZoneKey], Overlap: annotations[overlapKey], CatchUp: annotations[catchUpKey],
+		}
+	}
+	for _, key := range []string{timeZoneKey, overlapKey, catchUpKey} {
+		if annotations[key] != "" && spec.GetSchedule() == nil {
+			r.add(NoEffect, at(key), "has no effect without %s", scheduleKey)
+		}
+	}
+	maps.DeleteFunc(annotations, func(key, _ string) bool { return slices.Contains(jobKeys, key) })
+}
+
+// serviceKey matches the labels and annotations that control how a service scales or is reached.
+var serviceKey = regexp.MustCompile(`^(autoscaling|networking|serving)\.knative\.dev/` +
+	`|^run\.googleapis\.com/(ingress|default-url-disabled|minScale|maxScale|manualInstanceCount|scalingMode)$`)
+
+// dropServiceSettings reports and removes what the format allows only because services share it.
+func dropServiceSettings(r *report, doc *jobDocument) {
+	drop := func(path string, set bool) {
+		if set {
+			r.add(NoEffect, path, "has no effect on a job")
+		}
+	}
+	outer, inner := doc.Metadata, &doc.Spec.Template.Metadata
+	for path, keys := range map[string]map[string]string{
+		"metadata.labels": outer.Labels, "metadata.annotations": outer.Annotations,
+		"spec.template.metadata.labels": inner.Labels, "spec.template.metadata.annotations": inner.Annotations,
+	} {
+		maps.DeleteFunc(keys, func(key, _ string) bool {
+			at := elementPath(path, key)
+			if isReserved(key) {
+				r.add(UnknownField, at, "unknown key; a job's metadata.annotations may have %s", strings.Join(jobKeys, ", "))
+			}
+			drop(at, serviceKey.MatchString(key))
+			return isReserved(key) || serviceKey.MatchString(key)
+		})
+	}
+	drop("spec.template.metadata.name", inner.Name != "")
+	inner.Name = ""
+	containers := doc.Spec.Template.Spec.Template.Spec.Containers
+	for i := range containers {
+		c, at := &containers[i], elementPath(taskPath+".containers", i)
+		drop(at+".ports", len(c.Ports) > 0)
+		drop(at+".startupProbe", c.StartupProbe != nil)
+		drop(at+".readinessProbe", c.ReadinessProbe != nil)
+		drop(at+".livenessProbe", c.LivenessProbe != nil)
+		c.Ports, c.StartupProbe, c.ReadinessProbe, c.LivenessProbe = nil, nil, nil, nil
+	}
+}
+
+// convertTask converts a job's metadata and program as if they were a service's, whose pod is one
+// template less deep. The problems that it reports have the job's paths.
+func convertTask(r *report, doc jobDocument) Service {
+	task, ext := doc.Spec.Template.Spec.Template.Spec, doc.Fairlead
+	inner := &report{lines: map[string]int{}}
+	for path, line := range r.lines {
+		if !strings.HasPrefix(path, executionPath) || strings.HasPrefix(path, taskPath) {
+			inner.lines[strings.Replace(path, taskPath, podPath, 1)] = line
+		}
+	}
+	s := convert(inner, serviceDocument{
+		APIVersion: nativeAPIVersion, Metadata: doc.Metadata,
+		Spec: serviceSpec{Template: revisionTemplate{Metadata: doc.Spec.Template.Metadata, Spec: revisionSpec{
+			GracePeriod: task.GracePeriod, Containers: task.Containers, Volumes: task.Volumes,
+			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
+		}}},
+		Fairlead: fairleadSpec{Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses},
+	})
+	for _, p := range inner.problems {
+		p.Path = strings.Replace(p.Path, podPath, taskPath, 1)
+		r.problems = append(r.problems, p)
+	}
+	for _, use := range inner.configMapUses {
+		r.configMapUses = append(r.configMapUses, configMapUse{strings.Replace(use.path, podPath, taskPath, 1), use.secret})
+	}
+	return s
+}
+
+// Request returns the request that applies j over the deployed job, which is nil if there is none.
+// digest is as for [Service.Template]. force resolves the image again. A suspended schedule stays
+// suspended.
+func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fairleadv1.DeployJobRequest, error) {
+	t, current := j.Template(digest), deployed.GetSpec()
+	if have := cmp.Or(current.GetLabels()[namespaceLabel], service.DefaultNamespace); deployed != nil && have != j.Namespace() {
+		return nil, errcode.New(errcode.Exists, "choose another name, or move the existing job: fairlead job deploy "+
+			j.Name+" --label "+namespaceLabel+"="+j.Namespace(), "the name is taken by a job in namespace %s", have)
+	}
+	if err := restoreRedacted(t.Env, current.GetTemplate()); err != nil {
+		return nil, err
+	}
+	if base := servicepb.TemplateFromProto(current.GetTemplate()); t.Equivalent(base) && !force {
+		t = base // keeps its image even if the tag has moved
+	}
+	spec := proto.CloneOf(j.spec)
+	spec.Template, spec.Labels, spec.Annotations = servicepb.TemplateProto(t), j.Labels, j.Annotations
+	if spec.GetSchedule() != nil {
+		spec.Schedule.Suspended = current.GetSchedule().GetSuspended()
+	}
+	return &fairleadv1.DeployJobRequest{Job: j.Name, ExpectedGeneration: deployed.GetGeneration(), Spec: spec}, nil
+}
+
+// ExportJob is like [Export] for a job.
+func ExportJob(w io.Writer, job *fairleadv1.Job) error {
+	spec := job.GetSpec()
+	t, schedule := servicepb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
+	annotations := map[string]string{
+		scheduleKey: schedule.GetCron(), timeZoneKey: schedule.GetTimeZone(),
+		overlapKey: schedule.GetOverlap(), catchUpKey: schedule.GetCatchUp(),
+		queueModeKey: spec.GetQueueMode(), historyLimitKey: textIfSet(spec.GetHistoryLimit()),
+	}
+	maps.DeleteFunc(annotations, func(_, value string) bool { return value == "" })
+	maps.Copy(annotations, spec.GetAnnotations())
+	pod := exportRevision(t)
+	task := taskSpec{
+		Timeout: toSeconds(spec.GetTaskTimeout().AsDuration()), GracePeriod: pod.GracePeriod,
+		Containers: pod.Containers, Volumes: pod.Volumes, ImagePullSecrets: pod.ImagePullSecrets,
+	}
+	if spec.MaxRetries != nil {
+		task.MaxRetries = new(int(spec.GetMaxRetries()))
+	}
+	return writeDocument(w, jobDocument{
+		APIVersion: cloudRunAPIVersion, Kind: "Job",
+		Metadata: exportMetadata(&fairleadv1.Service{Service: job.GetName(), Labels: spec.GetLabels(), Annotations: annotations}),
+		Spec: jobSpec{executionTemplate{
+			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
+			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
+		}},
+		Fairlead: taskExtensions{t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses)},
+	})
+}
+
+// DiffJob is like [Diff] for a job.
+func DiffJob(base *fairleadv1.Job, req *fairleadv1.DeployJobRequest, showEnv bool) []Difference {
+	current, desired := base.GetSpec(), req.GetSpec()
+	return compare(req.GetJob(), side{JobFields(current), current.GetTemplate()},
+		side{JobFields(desired), desired.GetTemplate()}, showEnv)
+}
+
+// JobFields is like [Fields] for a job.
+func JobFields(spec *fairleadv1.JobSpec) [][2]string {
+	if spec == nil {
+		return nil
+	}
+	t, schedule := servicepb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
+	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
+		{"tasks", textIfSet(max(spec.GetTasks(), 1))},
+		{"parallelism", textIfSet(spec.GetParallelism())},
+		{"max retries", emptyIf(strconv.Itoa(int(spec.GetMaxRetries())), spec.MaxRetries == nil)},
+		{"task timeout", textIfSet(spec.GetTaskTimeout().AsDuration())},
+		{"grace period", textIfSet(t.GracePeriod)},
+		{"queue mode", spec.GetQueueMode()},
+		{"history limit", textIfSet(spec.GetHistoryLimit())},
+		{"schedule", schedule.GetCron()},
+		{"time zone", schedule.GetTimeZone()},
+		{"overlap", schedule.GetOverlap()},
+		{"catch-up", schedule.GetCatchUp()},
+		{"suspended", textIfSet(schedule.GetSuspended())},
+	},
+		mapFields("label", spec.GetLabels()), mapFields("annotation", spec.GetAnnotations()),
+		mapFields("run label", t.Metadata.Labels), mapFields("run annotation", t.Metadata.Annotations),
+	)
+}
