@@ -34,6 +34,7 @@ var benchmarks = []benchmark{
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},

@@ -1,4 +1,4 @@
-//go:build slow && privileged
+//go:build slow
 
 package e2e
 
