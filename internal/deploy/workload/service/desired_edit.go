@@ -18,8 +18,11 @@ type Author struct {
 // DeployEdit is a complete deploy request, already merged with the current settings.
 type DeployEdit struct {
 	Template Template
-	// Instances is the instance count. Zero keeps the current count, or means 1 for a new service.
+	// At most one of Instances and Autoscaling is set. With neither, the service keeps its settings,
+	// and a new service gets one instance.
 	Instances           int
+	Autoscaling         Autoscaling
+	ZeroInstances       bool // applies Instances although it is zero
 	HostNames           []string
 	Labels, Annotations map[string]string
 	ClusterLocal        bool
@@ -38,6 +41,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	next := Desired{Service: name, Generation: 1, Instances: 1}
 	var err error
 	if current != nil {
+		if err := current.CheckKind(request.Template.Kind, "deploy"); err != nil {
+			return Desired{}, err
+		}
 		if next.Generation = current.Generation + 1; !current.Deleted {
 			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
 			next.PreviousSettings = current.servingSettings(catalog, revs)
@@ -52,10 +58,13 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Template.Metadata.Name != next.Template.Metadata.Name {
 		next.Traffic = pinAliases(next.Traffic, revs)
 	}
+	if next.IsPool() && (request.Force != "" || !request.Template.Equal(next.Template)) {
+		next.Traffic = nil // unlike a service, a pool does not stay pinned after a rollback
+	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
-	if request.Instances != 0 {
-		next.Instances = request.Instances
+	if err := next.applyScaling(request); err != nil {
+		return Desired{}, err
 	}
 	if request.Force != "" {
 		next.Force = request.Force
@@ -152,15 +161,9 @@ func (d *Desired) tagLatest(tag string) {
 	d.Traffic = targets
 }
 
-// Scale returns the next generation of d with n instances.
+// Scale returns the next generation of d with a fixed count of n instances.
 func (d Desired) Scale(n int, author Author) (Desired, error) {
-	next := d.nextGenerationSameRollout(author)
-	next.Instances = n
-	if d.PreviousSettings != nil {
-		before := *d.PreviousSettings
-		before.Instances, next.PreviousSettings = n, &before
-	}
-	return next, next.Validate()
+	return d.withScaling(n, Autoscaling{}, author)
 }
 
 // Restart returns the next generation of d, in which every instance is replaced.
@@ -219,6 +222,7 @@ func (d Desired) PinnedTrafficText() string {
 // Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {
 	Instances    int               `json:"instances"`
+	Autoscaling  Autoscaling       `json:"autoscaling,omitzero"`
 	HostNames    []string          `json:"hostNames,omitempty"`
 	Traffic      []Target          `json:"traffic,omitempty"`
 	Labels       map[string]string `json:"labels,omitempty"`
@@ -229,7 +233,7 @@ type Settings struct {
 func (d Desired) settings() *Settings {
 	return &Settings{
 		Instances: d.Instances, HostNames: slices.Clone(d.HostNames), Traffic: slices.Clone(d.Traffic),
-		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal,
+		Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Autoscaling: d.Autoscaling,
 	}
 }
 
@@ -237,7 +241,7 @@ func (d Desired) settings() *Settings {
 func (d Desired) withSettings(s *Settings) Desired {
 	if s != nil {
 		d.Instances, d.HostNames, d.Traffic = s.Instances, slices.Clone(s.HostNames), slices.Clone(s.Traffic)
-		d.Labels, d.Annotations = s.Labels, s.Annotations
+		d.Labels, d.Annotations, d.Autoscaling = s.Labels, s.Annotations, s.Autoscaling
 		d.ClusterLocal = d.ClusterLocal || s.ClusterLocal // undoing a deploy never makes a service public
 	}
 	return d
