@@ -26,6 +26,7 @@ type deployCmd struct {
 	Command []string `arg:"" optional:"" help:"Command and arguments, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
 	Program     programFlags     `embed:"" group:"Program"`
+	Port        *int             `name:"port" group:"Program" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	Environment environmentFlags `embed:"" group:"Environment"`
 
 	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances. Turns autoscaling off. Default: 1."`
@@ -208,6 +209,7 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 	if t.Kind = cmd.kind(); cmd.pool != nil {
 		setIfGiven(&t.Queue, cmd.pool.queue)
 	}
+	cmd.Program.port = cmd.Port
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))

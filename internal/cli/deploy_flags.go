@@ -41,11 +41,12 @@ type programFlags struct {
 	Source     *string  `name:"source" placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
 	Image      *string  `name:"image" placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. An empty value removes it."`
 	Entrypoint *string  `name:"entrypoint" placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
-	Port       *int     `name:"port" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	PullSecret *string  `name:"pull-secret" placeholder:"SECRET" help:"Secret with registry credentials, in the format of Docker's config.json."`
 	Dir        *string  `name:"dir" placeholder:"DIR" help:"Working directory in the source directory, in the container or on the host. Default: the source directory, the image's directory, or an empty one."`
 	User       *string  `name:"user" placeholder:"USER" help:"User that the instances run as."`
 	Volume     []string `name:"volume" sep:"none" placeholder:"NAME:PATH[:ro]" help:"Mount a host volume in the container, and run only on hosts that have it; PATH- removes it. May be repeated."`
+
+	port *int // a flag that only services have
 }
 
 // apply sets what t runs. words are the arguments after --, and source is the digest of --source.
@@ -56,7 +57,7 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	setIfGiven(&t.Dir, f.Dir)
 	setIfGiven(&t.User, f.User)
 	if !t.IsContainer() {
-		if f.Entrypoint != nil || f.Port != nil || f.PullSecret != nil || f.Volume != nil {
+		if f.Entrypoint != nil || f.port != nil || f.PullSecret != nil || f.Volume != nil {
 			return naming.Invalidf("other programs listen on $PORT, and use the host's files directly",
 				"--entrypoint, --port, --pull-secret and --volume need --image")
 		}
@@ -65,7 +66,7 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 		}
 		return nil
 	}
-	setIfGiven(&t.Container.Port, f.Port)
+	setIfGiven(&t.Container.Port, f.port)
 	setIfGiven(&t.Container.PullSecret, f.PullSecret)
 	if f.Entrypoint != nil {
 		t.Command, t.Container.Args = nonEmpty([]string{*f.Entrypoint}), nil
