@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -70,12 +71,7 @@ func (cmd *jobCancelCmd) Run(c *invocation, cl *client) error {
 		lines = append(lines, runSummary(run))
 	}
 	return printMessage(c.out, resp.Msg, func(*fairleadv1.CancelRunResponse) {
-		if len(lines) == 0 {
-			c.out.line("Nothing to cancel: %s is not running.", cmd.Name)
-		}
-		for _, line := range lines {
-			c.out.line("%s", line)
-		}
+		c.out.line("%s", strings.Join(lines, "\n"))
 	})
 }
 

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -109,6 +111,9 @@ func (inv *invocation) awaitRun(cl *client, name string, observe func(*fairleadv
 		}
 		return isFinished(run), nil
 	})
+	if errors.Is(err, errcode.NotFound) { // ExitInvalid would wrongly imply that nothing changed
+		return nil, fmt.Errorf("the result of run %s is unknown: its job was deleted, or it has left the history", name)
+	}
 	return run, err
 }
 

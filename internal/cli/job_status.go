@@ -120,9 +120,6 @@ func (p *printer) printJob(job *fairleadv1.Job) {
 	if s := job.GetSpec().GetSchedule(); s != nil {
 		p.field("schedule", fmt.Sprintf("%s in %s; overlap: %s, catch-up: %s", s.GetCron(),
 			cmp.Or(s.GetTimeZone(), "UTC"), cmp.Or(s.GetOverlap(), "skip"), cmp.Or(s.GetCatchUp(), "latest")))
-		if s.GetSuspended() {
-			p.field("suspended", "to resume: fairlead job resume "+job.GetName())
-		}
 		label := "next runs"
 		for _, t := range nextRunTimes(job) {
 			p.field(label, t)
