@@ -26,6 +26,7 @@ type deployCmd struct {
 	Command []string `arg:"" optional:"" help:"Command and arguments, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
 	Program     programFlags     `embed:"" group:"Program"`
+	Port        *int             `name:"port" group:"Program" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	Environment environmentFlags `embed:"" group:"Environment"`
 
 	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances. Turns autoscaling off. Default: 1."`
@@ -73,7 +74,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err := checkKind(base, cmd.kind(), "deploy"); err != nil {
 		return err
 	}
-	req, err := cmd.prepareRequest(c, cl, base)
+	var req *fairleadv1.DeployRequest
+	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+		req, executable, err = cmd.buildRequest(base, source)
+		return executable, err
+	})
 	if err != nil {
 		return err
 	}
@@ -99,25 +104,25 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
-// prepareRequest builds the deploy request and, if it is valid, uploads the files that it refers to.
-func (cmd *deployCmd) prepareRequest(c *invocation, cl *client, base *fairleadv1.Service) (*fairleadv1.DeployRequest, error) {
-	if dir := cmd.Program.Source; dir == nil || *dir == "" {
-		req, executable, err := cmd.buildRequest(base, "")
+// buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the
+// source directory, or else the executable that build returns.
+func (inv *invocation) buildAndUpload(cl *client, f programFlags, build func(source string) (*artifact, error)) error {
+	if f.Source == nil || *f.Source == "" {
+		executable, err := build("")
 		if err != nil || executable == nil {
-			return req, err
+			return err
 		}
-		return req, c.upload(cl, executable)
+		return inv.upload(cl, executable)
 	}
-	src, err := c.packSource(*cmd.Program.Source)
+	src, err := inv.packSource(*f.Source)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer src.close()
-	req, _, err := cmd.buildRequest(base, src.digest)
-	if err != nil {
-		return nil, err
+	if _, err := build(src.digest); err != nil {
+		return err
 	}
-	return req, c.uploadSource(cl, src)
+	return inv.uploadSource(cl, src)
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {
@@ -204,17 +209,24 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 	if t.Kind = cmd.kind(); cmd.pool != nil {
 		setIfGiven(&t.Queue, cmd.pool.queue)
 	}
+	cmd.Program.port = cmd.Port
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))
 	if err != nil {
 		return nil, err
 	}
+	return resolveLocalFiles(t, cmd.Command)
+}
+
+// resolveLocalFiles resolves the paths in t that refer to this machine, and validates t. words are the
+// arguments after --. It returns the executable to upload, if any.
+func resolveLocalFiles(t *service.Template, words []string) (executable *artifact, err error) {
 	if !t.IsContainer() && t.Source == "" {
 		if t.Dir, err = absoluteHostDir(t.Dir); err != nil {
 			return nil, err
 		}
-		if executable, err = localArtifact(cmd.Command); err != nil {
+		if executable, err = localArtifact(words); err != nil {
 			return nil, err
 		}
 	}
