@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -124,7 +125,7 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 	}
 	executable, err := resolveLocalFiles(&t, cmd.Command)
 	spec.Template = servicepb.TemplateProto(t)
-	return spec, executable, err
+	return spec, executable, cmp.Or(err, jobpb.SpecFromProto(spec).Validate())
 }
 
 type scheduleFlags struct {

@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -117,9 +118,8 @@ func (p *printer) printJob(job *fairleadv1.Job) {
 	if job.GetDeleting() {
 		p.field("deleting", "in progress")
 	}
-	if s := job.GetSpec().GetSchedule(); s != nil {
-		p.field("schedule", fmt.Sprintf("%s in %s; overlap: %s, catch-up: %s", s.GetCron(),
-			cmp.Or(s.GetTimeZone(), "UTC"), cmp.Or(s.GetOverlap(), "skip"), cmp.Or(s.GetCatchUp(), "latest")))
+	if s := jobpb.SpecFromProto(job.GetSpec()).WithDefaults().Schedule; s.Cron != "" {
+		p.field("schedule", fmt.Sprintf("%s in %s; overlap: %s, catch-up: %s", s.Cron, s.TimeZone, s.Overlap, s.CatchUp))
 		label := "next runs"
 		for _, t := range nextRunTimes(job) {
 			p.field(label, t)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
@@ -60,11 +61,21 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	if task.Timeout != 0 {
 		spec.TaskTimeout = durationpb.New(task.Timeout.duration())
 	}
+	checkSettings(r, executionPath, spec)
 	takeJobAnnotations(r, doc.Metadata.Annotations, spec)
+	checkSettings(r, "metadata.annotations", spec)
 	dropServiceSettings(r, &doc)
 	job := Job{convertTask(r, doc), spec}
 	job.template.Kind = service.JobWorkload
 	f.Jobs = append(f.Jobs, job)
+}
+
+// checkSettings applies the server's checks to the settings that spec has so far.
+func checkSettings(r *report, path string, spec *fairleadv1.JobSpec) {
+	s := jobpb.SpecFromProto(spec)
+	if s.Template.Container.Image = "image"; !r.failed() {
+		r.check(path, s.Validate())
+	}
 }
 
 // takeJobAnnotations moves Fairlead's settings from annotations to spec.
@@ -221,20 +232,21 @@ func JobFields(spec *fairleadv1.JobSpec) [][2]string {
 	if spec == nil {
 		return nil
 	}
-	t, schedule := servicepb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
+	s := jobpb.SpecFromProto(spec).WithDefaults()
+	t := s.Template
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
-		{"tasks", textIfSet(max(spec.GetTasks(), 1))},
-		{"parallelism", textIfSet(spec.GetParallelism())},
-		{"max retries", emptyIf(strconv.Itoa(int(spec.GetMaxRetries())), spec.MaxRetries == nil)},
-		{"task timeout", textIfSet(spec.GetTaskTimeout().AsDuration())},
+		{"tasks", strconv.Itoa(s.Tasks)},
+		{"parallelism", textIfSet(spec.GetParallelism())}, // its default depends on the tasks
+		{"max retries", strconv.Itoa(s.MaxRetries)},
+		{"task timeout", s.TaskTimeout.String()},
 		{"grace period", textIfSet(t.GracePeriod)},
-		{"queue mode", spec.GetQueueMode()},
-		{"history limit", textIfSet(spec.GetHistoryLimit())},
-		{"schedule", schedule.GetCron()},
-		{"time zone", schedule.GetTimeZone()},
-		{"overlap", schedule.GetOverlap()},
-		{"catch-up", schedule.GetCatchUp()},
-		{"suspended", textIfSet(schedule.GetSuspended())},
+		{"queue mode", string(s.QueueMode)},
+		{"history limit", strconv.Itoa(s.HistoryLimit)},
+		{"schedule", s.Schedule.Cron},
+		{"time zone", s.Schedule.TimeZone},
+		{"overlap", string(s.Schedule.Overlap)},
+		{"catch-up", string(s.Schedule.CatchUp)},
+		{"suspended", textIfSet(s.Schedule.Suspended)},
 	},
 		mapFields("label", spec.GetLabels()), mapFields("annotation", spec.GetAnnotations()),
 		mapFields("run label", t.Metadata.Labels), mapFields("run annotation", t.Metadata.Annotations),

@@ -92,6 +92,8 @@ spec: {template: {spec: {template: {spec: {containers: [{image: web}]}}}}}
 		{edit("image: web", "image: web, envFrom: [{configMapRef: {name: c}}]"), Differs, container + ".envFrom[0]"},
 		{edit("image: web", "command: [sh], securityContext: {runAsUser: 1}"), Unsupported, container + ".securityContext"},
 		{annotated("fairlead.dev/shedule: '@daily'"), UnknownField, "metadata.annotations[fairlead.dev/shedule]"},
+		{edit("{spec: {template", "{spec: {parallelism: 1001, template"), Invalid, executionPath},
+		{annotated("fairlead.dev/schedule: 0 25 * * *"), Invalid, "metadata.annotations"},
 		{annotated("fairlead.dev/history-limit: x"), Invalid, "metadata.annotations[fairlead.dev/history-limit]"},
 		{annotated("fairlead.dev/time-zone: UTC"), NoEffect, "metadata.annotations[fairlead.dev/time-zone]"},
 		{annotated("autoscaling.knative.dev/minScale: 1"), NoEffect, "metadata.annotations[autoscaling.knative.dev/minScale]"},

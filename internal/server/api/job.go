@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job/jobpb"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -51,7 +52,7 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *connect.Request[fairleadv1.
 	if err := a.jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 		return nil, err
 	}
-	version, changed, err := a.writer.DeployJob(ctx, r, jobSpecFromProto(m.GetSpec()))
+	version, changed, err := a.writer.DeployJob(ctx, r, jobpb.SpecFromProto(m.GetSpec()))
 	if err != nil {
 		return nil, err
 	}
