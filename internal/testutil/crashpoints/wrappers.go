@@ -210,11 +210,11 @@ func (h *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, r
 }
 
 func (h *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
-	return h.runInSlotOrder(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) })
+	return h.runInSlotOrder(ctx, "assign "+stripULIDs(a.Slot), a.Slot, func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) })
 }
 
 func (h *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
-	return h.runInSlotOrder(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return h.Hosts.Stop(ctx, e, host, s) })
+	return h.runInSlotOrder(ctx, "stop "+stripULIDs(s.Slot), s.Slot, func(ctx context.Context) error { return h.Hosts.Stop(ctx, e, host, s) })
 }
 
 // PermitExit permits a host that is shutting down to exit, subject to injected faults.

@@ -191,7 +191,7 @@ func (r Run) Place(n int, cs *service.ClusterState) (Workers, error) {
 	hosts := slices.Clone(r.Workers.Hosts)
 	for i := kept; i < len(rev.Slots); i++ {
 		// The suffix keeps a host from confusing the slot with that of an earlier workload of this name.
-		rev.Slots[i].ID += "." + strings.ToLower(r.UID[len(r.UID)-8:])
+		rev.Slots[i].ID += "." + r.UID
 		hosts = append(hosts, rev.Slots[i].Host)
 	}
 	slices.Sort(hosts)
