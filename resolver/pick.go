@@ -37,6 +37,7 @@ func (o Outcome) String() string {
 type Pick struct {
 	endpoint *lbEndpoint
 	balancer *serviceBalancer
+	tag      string // that an activator must select
 }
 
 // Endpoint returns the picked endpoint. If it is from Config.Fallback, only Address is meaningful.
@@ -57,9 +58,9 @@ func (p *Pick) ID() string {
 
 // Matches reports whether a response came from the picked instance or a restart of it. id is the
 // value of its Fairlead-Instance header. On a mismatch, the caller should pass [Stale] to Done. An
-// empty id or a fallback address always matches.
+// empty id, a fallback address or an activator always matches.
 func (p *Pick) Matches(id string) bool {
-	return id == "" || p.ID() == "" || naming.SameSlot(id, p.ID())
+	return id == "" || p.ID() == "" || p.endpoint.IsActivator() || naming.SameSlot(id, p.ID())
 }
 
 // Address returns the endpoint's address, which is host:port or a URL.
@@ -68,6 +69,18 @@ func (p *Pick) Address() string {
 		return ""
 	}
 	return p.endpoint.Address
+}
+
+// Host returns the Host header or :authority that the request must have, or "" if any will do. It is
+// set while the service is scaled to zero, because the endpoint is then a gateway.
+func (p *Pick) Host() string {
+	switch {
+	case p.endpoint == nil || !p.endpoint.IsActivator():
+		return ""
+	case p.tag == "":
+		return p.balancer.service
+	}
+	return p.tag + naming.TagSeparator + p.balancer.service
 }
 
 // Done records the request's outcome. Calls after the first do nothing.
@@ -210,8 +223,31 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 		p.requests.unroutable.Add(1)
 		return Pick{}, p.errs.noEndpoint
 	}
+	tag, ok := "", true
+	if len(options) > 0 && m.IsActivator() {
+		if tag, ok = activatorTag(t.view, m.Revision, options); !ok {
+			return Pick{}, p.errs.noMatch
+		}
+	}
 	m.inflight.Add(1)
-	return Pick{m, p}, nil
+	return Pick{m, p, tag}, nil
+}
+
+// activatorTag returns the tag that makes a gateway choose the revision that options ask for, if they
+// ask for one. ok is false if the revision has neither a tag nor all of the traffic.
+func activatorTag(v *view.Service, revision string, options []Option) (tag string, ok bool) {
+	if i := slices.IndexFunc(options, func(o Option) bool { return o.kind == optTag }); i >= 0 {
+		return options[i].value, true
+	}
+	if !slices.ContainsFunc(options, func(o Option) bool { return o.kind == optRevision }) {
+		return "", true
+	}
+	for _, t := range v.Tags {
+		if slices.Contains(t.Revisions, revision) {
+			return t.Name, true
+		}
+	}
+	return "", slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Percent == 100 && slices.Contains(s.Revisions, revision) })
 }
 
 // pickWithOptions chooses an endpoint from t that satisfies options.

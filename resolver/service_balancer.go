@@ -2,6 +2,7 @@ package resolver
 
 import (
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -193,7 +194,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
 		sb.requests.good.Add(uint64(r.GetOk()))
 		sb.requests.failed.Add(uint64(r.GetFailed()))
-		if n.id != "" {
+		if n.id != "" && !strings.HasPrefix(n.id, view.ActivatorPrefix) { // the gateway reports those
 			outcomes = append(outcomes, r)
 		}
 		return true

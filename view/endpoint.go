@@ -1,5 +1,7 @@
 package view
 
+import "strings"
+
 // Endpoint is an instance as its clients see it.
 type Endpoint struct {
 	// ID identifies one process and is never reused.
@@ -28,6 +30,14 @@ const FullWeight = 1000
 
 // InRotation reports whether the endpoint may receive requests, that is, has a positive weight.
 func (e Endpoint) InRotation() bool { return e.Weight > 0 }
+
+// ActivatorPrefix starts the ID of an activator.
+const ActivatorPrefix = "activator/"
+
+// IsActivator reports whether the endpoint is a gateway that stands in for a revision of a service
+// that is scaled to zero. It holds each request until an instance has started. The request's Host
+// header must name the service, as SERVICE or TAG---SERVICE.
+func (e Endpoint) IsActivator() bool { return strings.HasPrefix(e.ID, ActivatorPrefix) }
 
 // Verdict is the control plane's assessment of an endpoint's health. A newer server may send
 // values that are not listed here.

@@ -46,6 +46,9 @@ type Attributes struct {
 	Deployed bool `json:"deployed,omitempty"`
 	// Gateways lists the gateway listeners that serve a deployed service, as sorted IP:port addresses.
 	Gateways []string `json:"gateways,omitempty"`
+	// ScaledToZero is set while the service sleeps or is waking up. All endpoints are then activators;
+	// see [Endpoint.IsActivator].
+	ScaledToZero bool `json:"scaledToZero,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -16,6 +16,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonNoInstances:         "no instances",
 	service.ReasonHostUnreachable:     "host unreachable",
 	service.ReasonHostRevoked:         "host revoked",
+	service.ReasonScaledToZero:        "scaled to zero",
 	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
 	service.ReasonInstancesNotRunning: "instances not running",
@@ -37,6 +38,9 @@ func healthyCountText(h *fairleadv1.ServiceHealth) string {
 
 func healthText(h *fairleadv1.ServiceHealth) string {
 	text := fmt.Sprintf("%s, %s healthy", healthStateText(h), healthyCountText(h))
+	if h.GetReasonCode() == string(service.ReasonScaledToZero) {
+		text = healthStateText(h) + ", idle until the next request"
+	}
 	if hosts := h.GetUnreachableHosts(); len(hosts) > 0 {
 		text += "; no contact with " + strings.Join(hosts, ", ")
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -144,7 +145,11 @@ func (p *picker) pickUntried(attempts *rpcAttempts, unary bool) (balancer.PickRe
 // also added to attempts, if not nil. Latency is measured only for unary (non-streaming) RPCs.
 func newPickResult(c *connection, pick resolver.Pick, attempts *rpcAttempts, unary bool) balancer.PickResult {
 	id, start := pick.ID(), time.Now()
-	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {
+	var authority metadata.MD
+	if host := pick.Host(); host != "" { // a gateway, which may answer with any instance
+		id, authority = "", metadata.Pairs(":authority", host)
+	}
+	return balancer.PickResult{SubConn: c.sub, Metadata: authority, Done: func(d balancer.DoneInfo) {
 		if attempts != nil && d.Err != nil && d.BytesSent {
 			attempts.recordFailure(&pick)
 		}

@@ -7,6 +7,7 @@
 package httpresolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -181,6 +182,7 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 		a.err, a.unsent = err, true
 		return a
 	}
+	out.Host = cmp.Or(pick.Host(), out.Host)
 	body, err := x.body.next()
 	if err != nil {
 		a.err = fmt.Errorf("cannot replay the request body: %w", err)

@@ -127,7 +127,10 @@ type PickResponse struct {
 	Endpoint *ResolvedEndpoint `protobuf:"bytes,2,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
 	Version  string            `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	// The protocol of the service: http, http2, grpc or tcp.
-	Protocol      string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Protocol string `protobuf:"bytes,4,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// If set, the request must have this Host header, because the service is scaled to zero and the
+	// endpoint is a gateway.
+	Host          string `protobuf:"bytes,60,opt,name=host,proto3" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +189,13 @@ func (x *PickResponse) GetVersion() string {
 func (x *PickResponse) GetProtocol() string {
 	if x != nil {
 		return x.Protocol
+	}
+	return ""
+}
+
+func (x *PickResponse) GetHost() string {
+	if x != nil {
+		return x.Host
 	}
 	return ""
 }
@@ -638,12 +648,13 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bverified\x18\x05 \x01(\tR\bverified\x12\x14\n" +
 	"\x05retry\x18\x06 \x01(\bR\x05retry\x12\x10\n" +
-	"\x03tag\x18\a \x01(\tR\x03tag\"\x93\x01\n" +
+	"\x03tag\x18\a \x01(\tR\x03tag\"\xa7\x01\n" +
 	"\fPickResponse\x12\x12\n" +
 	"\x04pick\x18\x01 \x01(\tR\x04pick\x129\n" +
 	"\bendpoint\x18\x02 \x01(\v2\x1d.fairlead.v1.ResolvedEndpointR\bendpoint\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1a\n" +
-	"\bprotocol\x18\x04 \x01(\tR\bprotocol\"E\n" +
+	"\bprotocol\x18\x04 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04host\x18< \x01(\tR\x04host\"E\n" +
 	"\rReportRequest\x124\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x18.fairlead.v1.PickOutcomeR\boutcomes\"\xb5\x01\n" +
 	"\vPickOutcome\x12\x12\n" +

@@ -483,7 +483,7 @@ type InstanceReport struct {
 	Service  string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Revision string                 `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Address  string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
-	// One of starting, live, unhealthy, draining and exited.
+	// One of starting, live, unhealthy, draining, exited and dormant.
 	State             string               `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
 	Pid               int32                `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
 	Restarts          int32                `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
@@ -511,6 +511,8 @@ type InstanceReport struct {
 	SelfReport *SelfReport `protobuf:"bytes,20,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	// The token from the slot's AssignCommand.
 	AssignmentToken string `protobuf:"bytes,25,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	// The slot's sleep generation; see AssignCommand.
+	SleepGeneration uint64 `protobuf:"varint,60,opt,name=sleep_generation,json=sleepGeneration,proto3" json:"sleep_generation,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -704,6 +706,13 @@ func (x *InstanceReport) GetAssignmentToken() string {
 		return x.AssignmentToken
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetSleepGeneration() uint64 {
+	if x != nil {
+		return x.SleepGeneration
+	}
+	return 0
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -1556,6 +1565,9 @@ type AssignCommand struct {
 	ProbeHostNames []string `protobuf:"bytes,11,rep,name=probe_host_names,json=probeHostNames,proto3" json:"probe_host_names,omitempty"`
 	// Signed proof of this assignment. The host includes it in the slot's reports, offers and logs.
 	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
+	// The host keeps the highest value that it has seen. While that is odd, the slot runs no process,
+	// and the host increments it when a gateway has a request for the slot.
+	SleepGeneration uint64 `protobuf:"varint,60,opt,name=sleep_generation,json=sleepGeneration,proto3" json:"sleep_generation,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1658,6 +1670,13 @@ func (x *AssignCommand) GetAssignmentToken() string {
 		return x.AssignmentToken
 	}
 	return ""
+}
+
+func (x *AssignCommand) GetSleepGeneration() uint64 {
+	if x != nil {
+		return x.SleepGeneration
+	}
+	return 0
 }
 
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
@@ -2330,7 +2349,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xa3\x06\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xce\x06\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2361,7 +2380,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"earlyExits\x128\n" +
 	"\vself_report\x18\x14 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
 	"selfReport\x12)\n" +
-	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"M\n" +
+	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\x12)\n" +
+	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -2411,7 +2431,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\x81\x03\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xac\x03\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -2422,7 +2442,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tmin_ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\bminReady\x12!\n" +
 	"\frevision_uid\x18\b \x01(\tR\vrevisionUid\x12(\n" +
 	"\x10probe_host_names\x18\v \x03(\tR\x0eprobeHostNames\x12)\n" +
-	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\xaa\x01\n" +
+	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\x12)\n" +
+	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\"\xaa\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +
 	"\x05drain\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x16\n" +

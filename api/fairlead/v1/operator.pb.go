@@ -1010,7 +1010,8 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
+	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved. A service that is
+	// ready has the reason ScaledToZero while it sleeps.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the next four counts.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`

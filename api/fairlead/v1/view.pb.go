@@ -2606,7 +2606,9 @@ type ViewAttributes struct {
 	// Set if Fairlead runs the instances, in which case their ports are dynamic.
 	Deployed bool `protobuf:"varint,9,opt,name=deployed,proto3" json:"deployed,omitempty"`
 	// The gateway listeners that serve a deployed service, as sorted IP:port addresses.
-	Gateways      []string `protobuf:"bytes,10,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	Gateways []string `protobuf:"bytes,10,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	// Set while the endpoints are gateways that hold requests until an instance has started.
+	ScaledToZero  bool `protobuf:"varint,60,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2709,6 +2711,13 @@ func (x *ViewAttributes) GetGateways() []string {
 		return x.Gateways
 	}
 	return nil
+}
+
+func (x *ViewAttributes) GetScaledToZero() bool {
+	if x != nil {
+		return x.ScaledToZero
+	}
+	return false
 }
 
 // EndpointRemoval drops an endpoint from a view.
@@ -3738,7 +3747,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xb7\x03\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xdd\x03\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -3751,7 +3760,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06shares\x18\b \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12\x1a\n" +
 	"\bdeployed\x18\t \x01(\bR\bdeployed\x12\x1a\n" +
 	"\bgateways\x18\n" +
-	" \x03(\tR\bgateways\x1a9\n" +
+	" \x03(\tR\bgateways\x12$\n" +
+	"\x0escaled_to_zero\x18< \x01(\bR\fscaledToZero\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +

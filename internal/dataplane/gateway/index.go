@@ -81,8 +81,8 @@ func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
 type hostIndex struct {
 	exact    map[string]*service
 	wildcard map[string]*service // keyed by the domain that follows "*."
-	// names lists the host names of live services, sorted. It omits NAME.fairlead.internal and the
-	// aliases for traffic tags.
+	// names lists the host names of live services, sorted. It omits NAME, NAME.fairlead.internal
+	// and the aliases for traffic tags.
 	names []string
 }
 
@@ -102,6 +102,11 @@ func indexHosts(routes []routetable.Route, services map[string]*service, limit r
 		}
 		if r.Deleted {
 			ix.add(naming.LocalHost(r.Service), services[r.Service])
+		}
+	}
+	for _, r := range routes { // clients that call instances directly send the bare name to an activator
+		if ix.exact[r.Service] == nil && r.ViewConcurrency == 0 {
+			ix.exact[r.Service] = services[r.Service]
 		}
 	}
 	slices.Sort(ix.names)

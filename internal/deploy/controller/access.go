@@ -39,8 +39,8 @@ func (sc *storeCache) exposureRecord(name string) service.Doc[exposure.Exposure]
 	return sc.access.Exposure(name)
 }
 
-// changesPublishedSettings reports whether the update changes the visibility, protocol or labels of
-// a routed service. These are published with the routes, but derived from other records.
+// changesPublishedSettings reports whether the update changes the visibility, protocol, labels or
+// sleep state of a routed service. These are published with the routes, but derived from other records.
 func (u *cacheUpdate) changesPublishedSettings() bool {
 	for name, after := range u.edited {
 		before := u.original[name]
@@ -48,6 +48,7 @@ func (u *cacheUpdate) changesPublishedSettings() bool {
 			continue
 		}
 		if before.ClusterLocal() != after.ClusterLocal() || before.Protocol() != after.Protocol() ||
+			before.Catalog.Value.Sleep.Asleep() != after.Catalog.Value.Sleep.Asleep() ||
 			!maps.Equal(before.EffectiveDesired().Labels, after.EffectiveDesired().Labels) {
 			return true
 		}
@@ -71,6 +72,7 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		return a
 	}
 	a.Deployed, a.Protocol, a.Labels = true, snapshot.Protocol(), snapshot.EffectiveDesired().Labels
+	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep()
 	switch s.cache.visibility(snapshot) {
 	case routetable.Public:
 		a.Gateways = gateways.Public

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -23,11 +24,14 @@ type cluster struct {
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
+	idleFor        func(service string) time.Duration // may be nil
 	rollbackWindow time.Duration
 
 	termStart time.Time           // when this replica became the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
 	kills     killCounters
+	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
+	gatewaySeen atomic.Int64
 }
 
 // clusterState returns the current runtime state of the cluster.
@@ -67,6 +71,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 		return !v.Ready || v.NoEvidence
 	}
 	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
+	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
 	unhealthy := sync.OnceValue(w.UnhealthyHosts)
 	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
 	w.GatewayByHost = c.timers.refreshHostContacts(w.Gateways)

@@ -31,6 +31,8 @@ type Config struct {
 	Callers Callers
 	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
+	// IdleFor returns how long a service is known to have had no requests. If nil, no service sleeps.
+	IdleFor func(service string) time.Duration
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
@@ -154,12 +156,14 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 }
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations, Shortage and UnhealthyReason. It does nothing unless this replica is the leader.
+// Reservations, Shortage, UnhealthyReason, IdleFor and ActivatorProblem. It does nothing unless this
+// replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
 		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 		w.Reservations, w.Shortage = own.Reservations, own.Shortage
+		w.IdleFor, w.ActivatorProblem = own.IdleFor, own.ActivatorProblem
 	}
 }
 

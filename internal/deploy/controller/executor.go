@@ -22,6 +22,7 @@ type executor struct {
 	collect     *revisionCleanupSaga
 	repair      *repairer
 	housekeeper *housekeeper
+	sleeper     *sleeper
 	metrics     *metrics
 }
 
@@ -69,6 +70,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,
 		},
+		sleeper:     &sleeper{op: op, starter: starter, metrics: c.metrics},
 		housekeeper: &housekeeper{op: op, timers: &t.timers},
 	}
 }
@@ -101,6 +103,10 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return e.housekeeper.recordExits(ctx)
 	case service.WorkStopStrays:
 		return e.repair.stopStrays(ctx, work)
+	case service.WorkSleep:
+		return e.sleeper.sleep(ctx)
+	case service.WorkWake:
+		return e.sleeper.wake(ctx, work.Cause)
 	case service.WorkDropRoutes:
 		return e.housekeeper.deleteRoutes(ctx)
 	}

@@ -19,6 +19,9 @@ type metrics struct {
 	sagaFailures     *prometheus.CounterVec
 	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
 	unreachableHosts prometheus.Gauge
+
+	sleeps, wakeUps  *prometheus.CounterVec
+	sleepingServices prometheus.Gauge
 }
 
 func newMetrics(r *prometheus.Registry) *metrics {
@@ -45,10 +48,14 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
+
+		sleeps:           counter("sleeps_total", "Times that an idle service began to scale to zero."),
+		wakeUps:          counter("wakeups_total", "Times that a service stopped being scaled to zero, by reason code.", "reason"),
+		sleepingServices: gauge("sleeping_services", "Services that are scaled to zero."),
 	}
 	if r != nil {
 		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
-		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts)
+		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.sleeps, m.wakeUps, m.sleepingServices)
 	}
 	return m
 }
@@ -57,6 +64,7 @@ func (m *metrics) setLeader(isLeader bool) {
 	m.isLeader.Set(0)
 	m.failedReleases.Set(0)
 	m.unreachableHosts.Set(0)
+	m.sleepingServices.Set(0)
 	if isLeader {
 		m.isLeader.Set(1)
 	}

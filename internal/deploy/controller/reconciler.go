@@ -67,6 +67,7 @@ func (r *reconciler) run(ctx context.Context) {
 // reconcileAll reconciles the complete list of services and exports their number as a metric.
 func (r *reconciler) reconcileAll(ctx context.Context, services []*service.Snapshot) {
 	r.metrics.services.Set(float64(len(services)))
+	r.metrics.sleepingServices.Set(float64(countSleeping(services)))
 	r.startWorkers(ctx, services)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -156,10 +157,15 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 }
 
 func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
+	return st.sendAssignmentsAt(ctx, r, rev, slots, minReady, st.op.snapshot().Catalog.Value.Sleep.Wake())
+}
+
+// sendAssignmentsAt is like sendAssignments, and also moves the slots to a sleep generation.
+func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration, sleep fleet.SleepGeneration) error {
 	hostNames := st.op.snapshot().ProbeHostNames()
 	return forEachParallel(slots, func(s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)
-		a.ProbeHostNames = hostNames
+		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
 			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, a)
 		})

@@ -59,7 +59,7 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.Instance, reason string) error {
 	var ids []string
 	for _, i := range instances {
-		if i.State != fleet.InstanceExited {
+		if i.State.HasProcess() {
 			ids = append(ids, i.ID)
 		}
 	}

@@ -44,7 +44,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	t.writer = &writer{leadership: leadership, cache: t.cache, ids: c.ids}
 	t.cluster = &cluster{
 		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
-		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
+		idleFor: cfg.IdleFor, callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
 	}
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,

@@ -49,6 +49,7 @@ func Explain(input Input) Report {
 		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
 		{"gateways", e.describeGateways()},
 		{"processes", e.describeProcesses()},
+		{"sleep", e.describeSleep()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
 		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
@@ -135,6 +136,16 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
+	case e.Health.Dormant > 0 && len(e.describeSleep()) > 0:
+		return e.describeSleep()[0].Append(" Traffic: {traffic}.", e.formatAppliedTraffic())
 	}
 	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
+}
+
+// describeSleep explains why a service that may scale to zero is asleep or awake.
+func (e *explainer) describeSleep() alert.List {
+	if c, ok := e.stored.SleepCondition(e.cluster); ok && e.IsLeader {
+		return alert.List{c}
+	}
+	return nil
 }

@@ -14,6 +14,7 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 		return err
 	}
 	sv.addMissingSlots(inferSlots(found, corruptSlots))
+	sv.restoreWakeUps(found)
 	known := map[string]bool{} // instance IDs
 	for _, f := range found {
 		known[f.rec.ID] = true
@@ -114,5 +115,5 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 // wantsLocked reports whether an instance that was started for a should still run in the slot.
 func (s *slot) wantsLocked(a service.Assignment) bool {
 	current := s.rec.Assignment
-	return s.rec.Stop == nil && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
+	return s.rec.Stop == nil && !s.asleep() && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
 }

@@ -46,7 +46,9 @@ func (sv *supervisor) assign(a service.Assignment) error {
 		s.backoff, s.notBefore, s.earlyExits = 0, time.Time{}, 0
 	}
 	next.Restarts = min(next.Restarts, s.rec.Restarts)
+	next.Assignment.Sleep = max(next.Assignment.Sleep, s.rec.Assignment.Sleep) // a request may just have woken it
 	s.rec = next
+	sv.updateSleepLocked(s)
 	for _, inst := range s.instances {
 		sv.renewTokenLocked(inst, next.Assignment)
 	}
@@ -66,9 +68,12 @@ func (sv *supervisor) slotRecordFor(a service.Assignment) (next slotRecord, unch
 	if s == nil || s.rec.Stop != nil || !sameRevisionUID(a, s.rec.Assignment) {
 		return next, false, nil
 	}
-	if a.RestartGeneration < s.rec.Assignment.RestartGeneration && a.Token != s.rec.Assignment.Token {
+	old := s.rec.Assignment
+	a.Sleep = max(a.Sleep, old.Sleep)
+	next.Assignment = a
+	if a.RestartGeneration < old.RestartGeneration && (a.Token != old.Token || a.Sleep != old.Sleep) {
 		next = s.rec
-		next.Assignment.Token = a.Token // the rest of the assignment predates the last requested restart
+		next.Assignment.Token, next.Assignment.Sleep = a.Token, a.Sleep // the rest predates the last requested restart
 		return next, false, nil
 	}
 	if a.RestartGeneration < s.rec.Assignment.RestartGeneration || equalAssignments(a, s.rec.Assignment) {

@@ -57,6 +57,9 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", inst.rec.ID, "revisions", maxDrainingRevisions)
 			return true
 		}
+		if sv.drainsForSleep(inst) {
+			deadline = time.Now().Add(drainTimeout(inst))
+		}
 		if !time.Now().Before(deadline) {
 			return false
 		}

@@ -96,6 +96,7 @@ func (h *Host) assemble(cfg Config) error {
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, bootID: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
 		pending: newPendingReport(), probeMetrics: probes.NewMetrics(cfg.Name, cfg.Metrics),
+		wakeLatency: newWakeLatency(cfg.Name, cfg.Metrics),
 	}
 	for name, r := range slots {
 		sv.slots[name] = newSlot(r)
@@ -103,7 +104,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
 		Hello:       &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		DialOptions: cfg.DialGateway, MaxRedialDelay: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
-		ReleasePort: registry.Release, OnChange: sv.markAllChanged,
+		ReleasePort: registry.Release, OnChange: sv.markAllChanged, OnDemand: sv.wakeGroup,
 	})
 	if err != nil {
 		return err

@@ -23,6 +23,7 @@ const exitLogLines = 20
 //	starting → live ⇄ unhealthy
 //	any of those → draining → exited
 //	any of those → exited (unexpected exit)
+//	exited → dormant (the slot sleeps)
 type instance struct {
 	rec      instanceRecord
 	addr     netip.AddrPort
@@ -45,12 +46,13 @@ type instance struct {
 	detail        string // explains state, for display
 	lastLines     []string
 	selfReport    fleet.SelfReport
-	liveSince     time.Time        // zero means not live
-	lastLiveFor   time.Duration    // length of the last live period
-	failedCheck   fleet.ExitReason // why it must be replaced, if it must
-	exitReason    fleet.ExitReason // of this process once it has exited, and until then of the previous one
-	earlyExits    int              // copied from the slot
-	hostError     bool             // the launch failed because of the host, not the program
+	liveSince     time.Time             // zero means not live
+	lastLiveFor   time.Duration         // length of the last live period
+	failedCheck   fleet.ExitReason      // why it must be replaced, if it must
+	exitReason    fleet.ExitReason      // of this process once it has exited, and until then of the previous one
+	earlyExits    int                   // copied from the slot
+	hostError     bool                  // the launch failed because of the host, not the program
+	sleep         fleet.SleepGeneration // copied from the slot
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it
 	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping
@@ -58,7 +60,7 @@ type instance struct {
 
 func (inst *instance) slotID() string { return inst.rec.Assignment.Slot }
 
-func (inst *instance) running() bool { return inst.state != fleet.InstanceExited }
+func (inst *instance) running() bool { return inst.state.HasProcess() }
 
 // hasPort reports whether the instance receives requests. Gateways never learn of the others.
 func (inst *instance) hasPort() bool { return inst.rec.Assignment.Template.HasPort() }
@@ -120,6 +122,7 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 			s.reservePortLocked(inst)
 		}
 		s.recordExitLocked(inst, liveFor, sv.cfg.Timing)
+		sv.updateSleepLocked(s)
 	}
 	sv.log.Info("instance exited", "instance", inst.rec.ID, "slot", inst.slotID(), "status", status, "live_for", liveFor)
 }

@@ -105,7 +105,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
 		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log")},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
-		state: fleet.InstanceStarting, redactor: l.secrets.Redactor(r.Assignment.Template),
+		state: fleet.InstanceStarting, sleep: r.Assignment.Sleep, redactor: l.secrets.Redactor(r.Assignment.Template),
 	}
 }
 

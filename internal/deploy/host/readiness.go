@@ -25,7 +25,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
-		Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
+		Urgent: sv.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
 		HostNames: func() []string { return sv.probeHostNames(inst) },
 		Report: func(status probes.Status, requested bool) {
 			var lines []string
@@ -81,6 +81,7 @@ func (sv *supervisor) markLiveLocked(inst *instance) {
 	if inst.hasPort() {
 		sv.credits.Offer(inst.rec.ID)
 	}
+	sv.recordAwakeLocked(inst)
 	sv.notifyChangeLocked(inst)
 }
 

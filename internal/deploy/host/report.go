@@ -87,7 +87,7 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 		Id: inst.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, State: string(inst.state),
 		Pid: int32(inst.rec.Pid), Restarts: int32(inst.rec.Restarts), RestartGeneration: a.RestartGeneration,
 		Detail: inst.detail, ExitStatus: inst.exitStatus, Adopted: inst.adopted, HostError: inst.hostError,
-		ExitReason: string(inst.exitReason), EarlyExits: int32(inst.earlyExits),
+		ExitReason: string(inst.exitReason), EarlyExits: int32(inst.earlyExits), SleepGeneration: uint64(inst.sleep),
 	}
 	for _, gateway := range slices.Sorted(maps.Keys(strandedCredits)) {
 		r.StrandedCredits = append(r.StrandedCredits, &pb.InstanceStrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})
@@ -105,7 +105,9 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	if inst.rec.Port != 0 {
 		r.Address = inst.addr.String()
 	}
-	if inst.state == fleet.InstanceLive {
+	if inst.state == fleet.InstanceDormant {
+		r.Pid, r.Detail, r.ExitStatus, r.PreviousExit, r.EarlyExits = 0, "starts with the next request", "", "", 0
+	} else if inst.state == fleet.InstanceLive {
 		r.LiveFor = durationpb.New(inst.liveFor())
 	} else {
 		r.LastLines = inst.redactor.RedactLines(inst.lastLines)

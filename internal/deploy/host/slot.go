@@ -29,6 +29,10 @@ type slot struct {
 	earlyExits int
 	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
 	releasePort func()
+	// wokeAt is when the slot woke up. It is zero once an instance has become live since.
+	wokeAt time.Time
+	// wakeUnsaved is true if a request woke the slot, and its file does not show that yet.
+	wakeUnsaved bool
 }
 
 func (s *slot) id() string { return s.rec.Assignment.Slot }
@@ -79,12 +83,15 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 	if hostStopping || s.rec.Stop != nil {
 		return s.stopActionLocked(hostStopping)
 	}
+	if s.asleep() {
+		return s.sleepActionLocked()
+	}
 	var current, old *instance
 	running, portBusy := 0, false // a process that failed a probe must free its port for the next
 	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
 	for i, inst := range s.instances {
 		if !inst.running() {
-			if inst.rec.Pid == 0 && i < len(s.instances)-1 { // keep only the latest failed launch
+			if inst.rec.Pid == 0 && inst.state == fleet.InstanceExited && i < len(s.instances)-1 { // keep only the latest failed launch
 				return slotAction{remove: inst}
 			}
 			continue
@@ -129,7 +136,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 // current instance is nil, so that the failure stays visible.
 func (s *slot) cleanupActionLocked(current *instance) slotAction {
 	for _, inst := range s.instances {
-		if !inst.running() && (inst.stopping || current != nil) {
+		if !inst.running() && (inst.stopping || current != nil) && !delaysWakeUp(inst, current) {
 			return slotAction{remove: inst}
 		}
 	}
@@ -169,6 +176,7 @@ func (sv *supervisor) supervise(s *slot) {
 	}()
 	for {
 		sv.mu.Lock()
+		sv.updateSleepLocked(s)
 		action := s.nextActionLocked(sv.closing, time.Now())
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
@@ -229,6 +237,7 @@ func (sv *supervisor) removeInstance(s *slot, inst *instance) {
 	delete(sv.instances, inst.rec.ID)
 	sv.pending.markRemovedLocked(inst)
 	sv.mu.Unlock()
+	sv.saveWakeUp(s)
 	sv.removeInstanceFiles(inst)
 }
 

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
@@ -27,6 +29,7 @@ type supervisor struct {
 	bootID   string // the machine's boot ID
 
 	probeMetrics *probes.Metrics
+	wakeLatency  prometheus.Histogram
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot
@@ -50,6 +53,7 @@ func (sv *supervisor) startSupervising() {
 	defer sv.mu.Unlock()
 	sv.running = true
 	for _, s := range sv.slots {
+		sv.updateSleepLocked(s) // so that the first report includes dormant slots
 		sv.slotWorkers.Go(func() { sv.supervise(s) })
 	}
 }

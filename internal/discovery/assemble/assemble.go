@@ -233,6 +233,12 @@ func (a *Assembler) GuardFloor() view.GuardFloor {
 	return view.GuardFloor(a.Policy.Fraction)
 }
 
+// ReplaceEndpoints makes the view list the given endpoints instead of the instances.
+func (r *Result) ReplaceEndpoints(endpoints []view.Endpoint) {
+	r.View.Endpoints, r.View.Zones, r.View.Empty = endpoints, nil, false
+	r.oldEndpoints, r.changedIndexes = nil, nil
+}
+
 // DiffFrom returns the changes from oldView, which may be nil, to the new view.
 func (r *Result) DiffFrom(oldView *view.Service) viewdiff.Diff {
 	// changedIndexes applies only to the very slice that was updated.

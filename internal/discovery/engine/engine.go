@@ -59,6 +59,8 @@ type Deployments interface {
 	// ViewAttributes returns a with the protocol, labels and gateways of the service, if it is
 	// deployed. A change in the service advances the sequence that Routes returns.
 	ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes
+	// Activators returns those of the gateways' listeners that can wake the service.
+	Activators(service string, gateways routing.GatewayListeners) []string
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.

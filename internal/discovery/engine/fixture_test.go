@@ -214,6 +214,8 @@ func (l *fakeLeader) ViewAttributes(_ string, a view.Attributes, _ routing.Gatew
 
 func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
 
+func (l *fakeLeader) Activators(_ string, g routing.GatewayListeners) []string { return g.Public }
+
 func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }
 
 func (l *fakeLeader) IsHostExcluded(string) bool { return l.retired }

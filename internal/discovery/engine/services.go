@@ -5,7 +5,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
@@ -32,13 +31,14 @@ func (m serviceMap) get(name string) *serviceState {
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard.Policy())
-	ls.eval.SetAttributes(name, ls.attributes(name))
+	ls.applyAttributes(name)
 	ls.eval.MarkDirty(name)
 }
 
-// attributes returns the settings to publish in a service's view.
-func (ls *leaderState) attributes(name string) view.Attributes {
-	return ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes(), ls.gateways)
+// applyAttributes passes the settings to publish in a service's view to the evaluator.
+func (ls *leaderState) applyAttributes(name string) {
+	ls.eval.SetAttributes(name, ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes(), ls.gateways))
+	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
 }
 
 // reconfigure applies changed settings to a service and its instances.
@@ -69,7 +69,7 @@ func (ls *leaderState) syncRoutes() {
 		if routed[r.Service] = true; ls.services[r.Service] == nil {
 			ls.applySettings(r.Service)
 		}
-		ls.eval.SetAttributes(r.Service, ls.attributes(r.Service))
+		ls.applyAttributes(r.Service)
 		ls.eval.SetAwaitingReplacements(r.Service, ls.leader.HasInstancesOnExcludedHosts(r.Service))
 		s := ls.services[r.Service]
 		if old := s.route; s.routed && routetable.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {

@@ -35,6 +35,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	out := PublishResult{Result: s.assemble()}
 	target := &out.Result.View
 	target.Empty = target.Empty || (s.removalConfirmed || s.awaitingReplacements) && len(target.Endpoints) == 0
+	if s.substituteActivators(&out.Result) {
+		includeNonUrgent = true // the endpoints and the attribute must change together
+	}
 	// The new attributes are set last, so that the digests below compare only the other content.
 	if s.published != nil {
 		target.Attributes = s.published.Attributes
@@ -103,6 +106,7 @@ func (e *Evaluator) SetAwaitingReplacements(name string, awaiting bool) {
 func (s *service) attributes() view.Attributes {
 	a := s.policyAttrs
 	a.Tags, a.Shares, a.GuardFloor = s.tags, s.shares, s.assembler.GuardFloor()
+	a.ScaledToZero = s.usesActivators
 	return a
 }
 
@@ -155,6 +159,9 @@ func (s *service) allTerminating() bool {
 // isRemovalPlanned reports whether an instance is terminating, or its revision is no longer routed.
 // s.instances must be sorted.
 func (s *service) isRemovalPlanned(id string) bool {
+	if s.usesActivators || (view.Endpoint{ID: id}).IsActivator() {
+		return true
+	}
 	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.record.ID, id) })
 	if !found {
 		return false // removed by its source
@@ -208,6 +215,9 @@ type service struct {
 	stale            []*instance // instances whose element of viewInputs is out of date
 	published        *view.Service
 	deferredIDs      map[string]bool // IDs of instances whose planned removal is not published yet
+
+	activators     []string // addresses of the gateways that can wake the service
+	usesActivators bool     // the view lists them instead of the instances
 
 	removalConfirmed     bool // an instance is verified to be gone, so the view may be empty
 	awaitingReplacements bool // instances on a revoked or retired host are not replaced yet

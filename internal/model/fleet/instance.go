@@ -30,7 +30,12 @@ const (
 	InstanceUnhealthy InstanceState = "unhealthy" // was live, but no longer is
 	InstanceDraining  InstanceState = "draining"  // withdrawn from gateways; gets no new requests
 	InstanceExited    InstanceState = "exited"
+	// InstanceDormant has no process. It stands for a sleeping slot, which can start one at any time.
+	InstanceDormant InstanceState = "dormant"
 )
+
+// HasProcess reports whether the instance's process is running.
+func (s InstanceState) HasProcess() bool { return s != InstanceExited && s != InstanceDormant }
 
 // Unready reports whether the process should be serving but cannot.
 func (s InstanceState) Unready() bool { return s == InstanceStarting || s == InstanceUnhealthy }
@@ -72,6 +77,8 @@ type Instance struct {
 	// Restarts counts the process restarts since the slot was assigned to the host.
 	Restarts          int   `json:"restarts"`
 	RestartGeneration int32 `json:"restartGeneration"` // increases with each requested service restart
+	// Sleep is the slot's current sleep generation.
+	Sleep SleepGeneration `json:"sleep,omitempty"`
 	// LiveFor is how long the instance had been continuously live when reported, by the host's
 	// monotonic clock. It is zero if the instance is not live.
 	LiveFor time.Duration `json:"liveFor"`

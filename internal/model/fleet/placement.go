@@ -58,8 +58,8 @@ func (verify TokenVerifier) Authorize(token string, inst Instance) error {
 	if inst.Service != p.Service || inst.Revision != p.Revision || inst.RevisionUID != p.RevisionUID || inst.Slot != p.Slot {
 		return errors.New("the assignment token is for another slot")
 	}
-	if inst.Address == "" && (p.NoPort || inst.State == InstanceExited) {
-		return nil // it needs no port, or failed before it was given one
+	if inst.Address == "" && (p.NoPort || !inst.State.HasProcess()) {
+		return nil // it needs no port, or was never given one
 	}
 	addr, err := netip.ParseAddrPort(inst.Address)
 	if err != nil || addr.String() != inst.Address || addr.Addr().String() != p.IP {

@@ -29,7 +29,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
-			Deployed: a.Deployed, Gateways: a.Gateways,
+			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero,
 		})
 	}
 	return p
@@ -58,7 +58,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
-			Deployed: a.Deployed, Gateways: a.Gateways, Unrecognized: unknownFields(a),
+			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil

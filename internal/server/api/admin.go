@@ -243,7 +243,7 @@ func hostProto(h fleet.Host, cluster *service.ClusterState) *fairleadv1.HostStat
 		Detail: conditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 	}
 	for _, i := range s.Instances {
-		if i.State != fleet.InstanceExited {
+		if i.State.HasProcess() {
 			out.Instances++
 		}
 	}

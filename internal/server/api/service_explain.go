@@ -120,7 +120,7 @@ const maxOutlierFindings = 10
 func (a *serviceAPI) outlierFindings(service string, processes []fleet.Instance) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {
-		if slices.ContainsFunc(processes, func(p fleet.Instance) bool { return p.ID == x.ID && p.State == fleet.InstanceExited }) {
+		if slices.ContainsFunc(processes, func(p fleet.Instance) bool { return p.ID == x.ID && !p.State.HasProcess() }) {
 			continue // its verdict may predate the exit
 		}
 		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked {

@@ -72,7 +72,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 			limits = append(limits, service.LimitWarnings(r, cluster)...)
 		}
 	}
-	out.Alerts = append(out.Alerts, conditionsProto(limits)...)
+	out.Alerts = append(out.Alerts, conditionsProto(limits, d.SleepWarnings(cluster))...)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	out.Instances = a.instanceStatuses(name, revisions, cluster)
 	out.MissingCredits = convertAll(service.FindStrandedCredits(cluster.ByService[name], revisions, cluster), strandedCreditsProto)

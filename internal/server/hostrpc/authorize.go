@@ -119,11 +119,11 @@ func (e *hostEntry) forgetRejectedInstance(id string) {
 func (e *hostEntry) slotIsFull(inst fleet.Instance) bool {
 	others := 0
 	for id, t := range e.instances {
-		if id != inst.ID && t.Slot == inst.Slot && t.State != fleet.InstanceExited {
+		if id != inst.ID && t.Slot == inst.Slot && t.State.HasProcess() {
 			others++
 		}
 	}
-	return inst.State != fleet.InstanceExited && others >= fleet.MaxProcessesPerSlot
+	return inst.State.HasProcess() && others >= fleet.MaxProcessesPerSlot
 }
 
 // logFilter drops log lines and errors that a host sends for instances not assigned to it.

@@ -35,7 +35,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
 			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Template: servicepb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
-			AssignmentToken: token, ProbeHostNames: a.ProbeHostNames,
+			AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep),
 		}},
 	})
 }

@@ -149,7 +149,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 				continue // sent only once the host has removed the instance
 			}
 			in := instanceFromProto(m, a.host)
-			if (in.State == fleet.InstanceExited) == exits && s.acceptInstanceLocked(a, in, errs[i]) {
+			if in.State.HasProcess() != exits && s.acceptInstanceLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
 				a.instances[in.ID] = reportedInstance{in, now}
 			}
@@ -161,7 +161,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 // clearInstances empties a host's instance list before it is replaced, remembering which had exited.
 func (e *hostEntry) clearInstances(now time.Time) {
 	for id, t := range e.instances {
-		if t.State == fleet.InstanceExited {
+		if !t.State.HasProcess() {
 			e.exited[id] = now
 		}
 	}
@@ -172,7 +172,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	return fleet.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
-		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
+		Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
+		Pid:   int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),
 		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),

@@ -72,7 +72,8 @@ type Sim struct {
 	started         int // number of processes started
 	commandLog      []Command
 	observer        InstanceObserver
-	killedOnRelease []string // IDs of instances killed because their host was wrongly considered empty
+	demand          map[string]int // queued requests by request group
+	killedOnRelease []string       // IDs of instances killed because their host was wrongly considered empty
 }
 
 type simHost struct {
@@ -97,6 +98,7 @@ type simHost struct {
 func NewSim(hosts ...fleet.Host) *Sim {
 	s := &Sim{
 		hosts:        map[string]*simHost{},
+		demand:       map[string]int{},
 		behaviourFor: func(string, service.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {
@@ -168,7 +170,9 @@ func (h *simHost) instances() []fleet.Instance {
 	var out []fleet.Instance
 	for _, slot := range h.slots {
 		for _, p := range slot.procs {
-			out = append(out, p.snapshot())
+			in := p.snapshot()
+			in.Sleep = slot.assignment.Sleep
+			out = append(out, in)
 		}
 	}
 	sortInstances(out)

@@ -43,7 +43,7 @@ func (p *simProc) snapshot() fleet.Instance {
 	return in
 }
 
-func (p *simProc) running() bool { return p.inst.State != fleet.InstanceExited }
+func (p *simProc) running() bool { return p.inst.State.HasProcess() }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	slot := h.slots[a.Slot]
@@ -55,9 +55,13 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	if a.RestartGeneration > slot.assignment.RestartGeneration || reset {
 		slot.restarts, slot.backoff = 0, 0
 	}
+	if !reset {
+		a.Sleep = max(a.Sleep, slot.assignment.Sleep)
+	}
 	if a.RestartGeneration >= slot.assignment.RestartGeneration || reset {
 		slot.assignment = a
 	}
+	slot.assignment.Sleep = a.Sleep
 	slot.stopped = false
 	s.reconcileLocked(h, slot)
 }
@@ -79,6 +83,9 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 	}
 	if slot.stopped {
 		s.drainSlotLocked(h, slot)
+		return
+	}
+	if s.reconcileSleepLocked(h, slot) {
 		return
 	}
 	var current, old *simProc
@@ -153,7 +160,7 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 		p.inst.Detail = fmt.Sprintf("listens on 127.0.0.1:%d, not on its PORT %d", p.behaviour.WrongPort, port)
 	}
 	if last := slices.IndexFunc(slot.procs, func(q *simProc) bool {
-		return !q.running() && q.inst.RevisionUID == a.RevisionUID
+		return q.inst.State == fleet.InstanceExited && q.inst.RevisionUID == a.RevisionUID
 	}); last >= 0 {
 		p.previousExit = slot.procs[last].inst.Detail
 		p.inst.PreviousExit = p.previousExit

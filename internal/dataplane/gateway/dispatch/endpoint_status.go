@@ -38,9 +38,10 @@ type priority uint8
 const numPriorities = 4
 
 // EndpointStatuses returns the statuses of a view's endpoints by instance ID, for the given request
-// group. It returns nil for a nil view. An empty gatewayZone disables zone preference.
+// group. It returns nil if the view is nil or lists gateways. An empty gatewayZone disables zone
+// preference.
 func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]EndpointStatus {
-	if s == nil {
+	if s == nil || s.ScaledToZero {
 		return nil
 	}
 	prefer := prefersZone(s, group, gatewayZone)

@@ -50,7 +50,7 @@ func (a *Agent) Pick(ctx context.Context, req *connect.Request[fairleadv1.PickRe
 		return nil, pickError(err)
 	}
 	e := p.Endpoint()
-	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Pick: a.picks.add(workload, m.GetService(), p)}
+	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, m.GetService(), p)}
 	if r.View != nil {
 		out.Version, out.Protocol = wire.VersionText(r.View.Version), string(r.View.Protocol)
 	}

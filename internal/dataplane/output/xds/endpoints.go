@@ -125,11 +125,14 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 		return
 	}
 	b.listed[address] = true
-	key := localityKey{e.Region, e.Zone, e.Revision, e.Weight, priority}
+	key, hostname := localityKey{e.Region, e.Zone, e.Revision, e.Weight, priority}, ""
+	if e.IsActivator() { // the gateway reports these requests, so they count towards no revision here
+		key.revision, hostname = "", b.out.GetClusterName()
+	}
 	l := b.localities[key]
 	if l == nil {
 		l = &endpointv3.LocalityLbEndpoints{
-			Locality: &corev3.Locality{Region: e.Region, Zone: e.Zone, SubZone: e.Revision + "/" + strconv.Itoa(e.Weight)},
+			Locality: &corev3.Locality{Region: e.Region, Zone: e.Zone, SubZone: key.revision + "/" + strconv.Itoa(e.Weight)},
 			Priority: priority, LoadBalancingWeight: wrapperspb.UInt32(0),
 		}
 		b.localities[key], b.out.Endpoints = l, append(b.out.Endpoints, l)
@@ -140,12 +143,12 @@ func (b *assignmentBuilder) add(e *view.Endpoint, priority, weight uint32, healt
 	}
 	l.LoadBalancingWeight.Value += weight
 	m := l.ProtoReflect()
-	m.SetUnknown(appendEndpoint(m.GetUnknown(), address, b.states[state]))
+	m.SetUnknown(appendEndpoint(m.GetUnknown(), address, hostname, b.states[state]))
 }
 
 // appendEndpoint appends an element of LocalityLbEndpoints.lb_endpoints in the wire format. Every change
 // encodes the whole list again, and the generated types would need nine allocations for each endpoint.
-func appendEndpoint(out []byte, address netip.AddrPort, state []byte) []byte {
+func appendEndpoint(out []byte, address netip.AddrPort, hostname string, state []byte) []byte {
 	field := func(b []byte, n protowire.Number, value []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(b, n, protowire.BytesType), value)
 	}
@@ -155,6 +158,9 @@ func appendEndpoint(out []byte, address netip.AddrPort, state []byte) []byte {
 	m = protowire.AppendVarint(m, uint64(address.Port()))
 	m = field(y[:0], 1, m) // Address.socket_address
 	m = field(x[:0], 1, m) // Endpoint.address
+	if hostname != "" {
+		m = field(m, 3, []byte(hostname)) // Endpoint.hostname
+	}
 	m = field(y[:0], 1, m) // LbEndpoint.endpoint
 	return field(out, 2, append(m, state...))
 }

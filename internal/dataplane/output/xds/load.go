@@ -139,7 +139,7 @@ func loadsOf(v *view.Service, c *endpointv3.ClusterStats) (loads []downstream.Lo
 			loads = append(loads, downstream.Load{Service: v.Name, Revision: e.Revision, Counts: counts})
 			delete(byRevision, e.Revision)
 		}
-		if len(byAddress) == 0 {
+		if len(byAddress) == 0 || e.IsActivator() {
 			continue
 		}
 		address := socketAddress(e)

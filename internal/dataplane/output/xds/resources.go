@@ -223,6 +223,8 @@ func forward(t target) *routev3.Route {
 func forwardWithRetries(t target) []*routev3.Route {
 	route := func(retryOn string) *routev3.Route {
 		r := forward(t)
+		// This affects only activators, because no other endpoint has a host name.
+		r.GetRoute().HostRewriteSpecifier = &routev3.RouteAction_AutoHostRewrite{AutoHostRewrite: wrapperspb.Bool(true)}
 		r.GetRoute().RetryPolicy = &routev3.RetryPolicy{
 			RetryOn: "connect-failure,refused-stream," + retryOn, NumRetries: wrapperspb.UInt32(maxAttempts - 1),
 			HostSelectionRetryMaxAttempts: 5,

@@ -40,6 +40,8 @@ type Config struct {
 	ReleasePort func(port int, instance string, exited time.Time) error
 	// OnChange signals that the credits of disconnected gateways may have changed. No lock is held.
 	OnChange func()
+	// OnDemand signals that a gateway has queued requests for a request group. No lock is held.
+	OnDemand func(group string)
 }
 
 // Instance is a process that gateways send requests to. Its callbacks must not block or take locks.
@@ -61,8 +63,8 @@ type instance struct {
 
 // Broker divides each instance's credits among the gateways. It is safe for concurrent use.
 //
-// Add, Offer, ConfirmReady, Withdraw, RecordExit and StrandedCredits neither block nor call
-// OnChange, so the caller may hold its own lock.
+// Add, Offer, ConfirmReady, Withdraw, RecordExit, HasDemand and StrandedCredits neither block nor
+// call OnChange, so the caller may hold its own lock.
 type Broker struct {
 	cfg           Config
 	log           *slog.Logger
@@ -249,6 +251,18 @@ func (b *Broker) StrandedCredits(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.ledger.strandedCredits(id)
+}
+
+// HasDemand reports whether a connected gateway has queued requests for the request group.
+func (b *Broker) HasDemand(group string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, g := range b.ledger.gateways {
+		if g.queueLengths[group] > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // OutstandingCredits returns how many of an instance's credits gateways hold, and whether any of

@@ -190,6 +190,9 @@ func (b *Broker) receive(l *gatewayLink, stream creditStream) error {
 			continue
 		}
 		b.handleMessage(l, m)
+		if d := m.GetDemand(); d.GetWaiting() > 0 {
+			b.cfg.OnDemand(d.GetGroup())
+		}
 	}
 }
 

@@ -35,6 +35,8 @@ type Config struct {
 	HostNames func() []string
 	// WasReady is true if the instance became ready before the host restarted.
 	WasReady bool
+	// Urgent is true if requests are waiting for the instance to start. It is then checked more often.
+	Urgent bool
 	// SocketInterval is the time between checks that the instance still listens.
 	SocketInterval time.Duration
 	// NotListeningTimeout is how long a once-ready instance's port may be closed before a restart.

@@ -14,7 +14,9 @@ import (
 const (
 	minStartingInterval = 10 * time.Millisecond
 	maxStartingInterval = 250 * time.Millisecond
-	execSlowdown        = 4 // multiplies the interval of exec probes, which cost more
+	urgentSpeedup       = 8           // divides the interval while requests are waiting
+	urgentPeriod        = time.Minute // how long that lasts
+	execSlowdown        = 4           // multiplies the interval of exec probes, which cost more
 )
 
 // Status is the combined result of an instance's checks.
@@ -129,7 +131,12 @@ func (s *state) nextDue() time.Time {
 }
 
 func (s *state) startingInterval(now time.Time) time.Duration {
-	return min(max(now.Sub(s.began)/5, minStartingInterval), maxStartingInterval)
+	age := now.Sub(s.began)
+	interval := min(max(age/5, minStartingInterval), maxStartingInterval)
+	if s.cfg.Urgent && !s.wasReady && age < urgentPeriod {
+		return interval / urgentSpeedup
+	}
+	return interval
 }
 
 // recordSocket applies the result of a check of the instance's listening socket.

@@ -29,6 +29,7 @@ const (
 	ReasonCrashLoop           HealthReason = "CrashLoop"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
+	ReasonScaledToZero        HealthReason = "ScaledToZero"
 )
 
 // InstanceHealth classifies one desired instance. Higher values are better.
@@ -45,6 +46,8 @@ const (
 // of the four counts.
 type Health struct {
 	Healthy, Unhealthy, Unreachable, Pending int
+	// Dormant counts the slots that wait for a request. They are not desired instances.
+	Dormant int
 	// UnreachableHosts are the hosts of the unreachable instances, sorted.
 	UnreachableHosts []string
 	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
@@ -104,6 +107,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonInstancesUnhealthy
 	case h.Pending > 0:
 		return impaired, ReasonInstancesNotRunning
+	case h.Healthy == 0 && h.Dormant > 0:
+		return HealthReady, ReasonScaledToZero
 	case h.Healthy == 0:
 		return HealthDown, ReasonNoInstances
 	}
@@ -134,7 +139,11 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			h.Add(r.SlotHealth(slot, cs, verdicts))
+			if health := r.SlotHealth(slot, cs, verdicts); health == InstancePending && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+				h.Dormant++
+			} else {
+				h.Add(health)
+			}
 		}
 	}
 	slices.Sort(h.UnreachableHosts)
@@ -189,7 +198,7 @@ func (cs *ClusterState) ProcessState(i fleet.Instance, verdict InstanceHealth) f
 		return InstanceHostRevoked
 	case cs.HostUnreachable(i.Host):
 		return InstanceHostUnreachable
-	case i.State == fleet.InstanceDraining:
+	case i.State == fleet.InstanceDraining, i.State == fleet.InstanceDormant:
 	case i.CrashLooping():
 		return InstanceCrashLoop
 	case verdict == InstanceUnhealthy:

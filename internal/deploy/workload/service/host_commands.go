@@ -3,6 +3,8 @@ package service
 import (
 	"strings"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // DetailWithPreviousExit appends the previous process's exit status, if any, to a status text.
@@ -40,6 +42,8 @@ type Assignment struct {
 	RestartGeneration int32 `json:"restartGeneration"`
 	// MinReady is how long a replacement must be live before the old process stops taking traffic.
 	MinReady time.Duration `json:"minReady"`
+	// Sleep makes the slot dormant while it is asleep. The host keeps the highest value.
+	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// ProbeHostNames lists the host names that probes may send, in order of preference.
 	ProbeHostNames []string `json:"probeHostNames,omitempty"`
 	// Token is signed proof that the host may run this instance. It is added just before sending.

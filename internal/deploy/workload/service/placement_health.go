@@ -16,7 +16,7 @@ func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
 	}
 	some := false
 	for _, i := range r.Processes(s.ID, cs) {
-		if i.State == fleet.InstanceExited {
+		if !i.State.HasProcess() {
 			continue
 		}
 		if some = true; !cs.Ejected(i.Service, i.ID) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
 // Values of Work.Kind. Work that runs as a saga uses the saga's kind.
@@ -30,6 +31,8 @@ const (
 	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
 	WorkMoveWarm         = "move-warm"      // move the revision kept for a rollback to other hosts
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
+	WorkSleep            = "sleep"          // stop the last instances of an idle service
+	WorkWake             = "wake"           // start them again, or record that a request did
 	WorkAdopt            = "adopt"          // move a waiting deploy to a newer generation
 )
 
@@ -54,6 +57,8 @@ type Work struct {
 	SagaVersion uint64
 	Revision    string
 	Reason      string
+	// Cause is Reason with its code. It is set only for WorkWake.
+	Cause alert.Alert
 	// NeedsOperator describes a problem that requires manual action. Work may proceed despite it.
 	NeedsOperator string
 }
@@ -61,7 +66,8 @@ type Work struct {
 // Plan returns the next work for a service, based only on its arguments. The priority order is
 // deletion, open sagas, requested changes, repairs, and cleanup.
 func Plan(s *Snapshot, cs *ClusterState) Work {
-	work := planner{s, cs}.nextWork()
+	p := planner{s, cs}
+	work := p.planSleep(p.nextWork())
 	if recorded := s.Catalog.Value.NeedsOperator; work.Kind == WorkNone && s.Catalog.Exists() && recorded != work.NeedsOperator {
 		work.Kind, work.Reason = WorkNeedsOperator, "a problem that needs an operator appeared, changed or was resolved"
 	}

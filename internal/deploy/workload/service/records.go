@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
@@ -194,6 +195,8 @@ type Catalog struct {
 	Instances int `json:"instances,omitempty"`
 	// Autoscaling holds the settings that were applied together with Instances.
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
+	// Sleep records whether the service is scaled to zero. Hosts may have woken it since.
+	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
 	// PastPrimaries lists the revisions that used to have the most traffic, newest first.

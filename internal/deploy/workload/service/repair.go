@@ -197,9 +197,10 @@ func (c routeCheck) canServe(r routetable.Route) bool {
 	return live
 }
 
+// hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
 func (r Revision) hasLiveInstance(cs *ClusterState) bool {
 	for _, slot := range r.Slots {
-		if slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) {
+		if slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }) {
 			return true
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -100,6 +101,11 @@ type ClusterState struct {
 	Unverified func(service, instance string) bool
 	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
 	UnhealthyReason func(host string) string
+	// IdleFor returns how long the service is known to have had no requests. If it is nil, services do
+	// not go to sleep.
+	IdleFor func(service string) time.Duration
+	// ActivatorProblem returns why no gateway can wake the service, if none can. It may be nil.
+	ActivatorProblem func(service string) (alert.Alert, bool)
 }
 
 // KnownGateway is a registered gateway and its current state.

@@ -111,7 +111,7 @@ func instancesOnHost(h *fleet.HostState) []source.Instance {
 				Host: h.Name, Zone: h.Zone, Address: i.Address,
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
-				Gone:        i.State == fleet.InstanceExited,
+				Gone:        !i.State.HasProcess(),
 			},
 			RevisionUID: i.RevisionUID,
 			Readiness:   source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},

@@ -1,0 +1,164 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+const (
+	// sleepSettleTime is how long a client may take to report a request that it sent directly to an
+	// instance, just before it switched to gateways.
+	sleepSettleTime   = 2500 * time.Millisecond
+	sleepPollInterval = 250 * time.Millisecond
+	// gatewayGracePeriod is how long services stay asleep without a gateway, so that restarting the only
+	// one does not wake them all.
+	gatewayGracePeriod = 5 * time.Second
+)
+
+// sleeper scales a service to zero and back. Each step is repeated until the hosts' reports agree with
+// the catalog, so neither direction needs a saga.
+type sleeper struct {
+	op      *operation
+	starter *starter
+	metrics *metrics
+}
+
+// sleep publishes gateways in place of the service's instances, waits until clients use them, and makes
+// the slots dormant. It gives up as soon as the service has anything else to do.
+func (sl *sleeper) sleep(ctx context.Context) error {
+	if s := sl.op.snapshot(); !s.Catalog.Value.Sleep.Asleep() {
+		c := s.Catalog
+		c.Value.Sleep = s.LatestSleepGeneration(sl.op.clusterState()).Sleep()
+		c.Value.Warm, c.Value.WarmUntil = "", time.Time{} // it would keep running
+		idle := s.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
+		event := sl.op.serviceEventWrite("scale", alert.New(service.ReasonAsleep, "scaling to zero after {idle_timeout} without requests", idle))
+		if _, err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, sl.op.service, s.Desired), event); err != nil {
+			return err
+		}
+		sl.metrics.sleeps.WithLabelValues().Inc()
+	}
+	for switched := time.Now(); retry.Sleep(ctx, sleepPollInterval); {
+		s, cs := sl.op.snapshot(), sl.op.clusterState()
+		switch {
+		case service.Plan(s, cs).Kind != service.WorkSleep:
+			return nil
+		case !sl.callersUseGateways(s, cs):
+			switched = time.Now()
+		case time.Since(switched) >= sleepSettleTime:
+			return sl.send(ctx, s, cs, s.Catalog.Value.Sleep)
+		}
+	}
+	return ctx.Err()
+}
+
+// callersUseGateways reports whether all clients have acknowledged a view without the instances.
+func (sl *sleeper) callersUseGateways(s *service.Snapshot, cs *service.ClusterState) bool {
+	var ids []string
+	for _, i := range s.SleepingInstances(cs) {
+		if i.State.HasProcess() {
+			ids = append(ids, i.ID)
+		}
+	}
+	return sl.op.callers.StaleCallers(s.Service, ids).Empty()
+}
+
+// wake starts the service's dormant slots and records that it is awake. It does not wait for the
+// instances: clients keep using gateways until those are ready.
+func (sl *sleeper) wake(ctx context.Context, cause alert.Alert) error {
+	s, cs := sl.op.snapshot(), sl.op.clusterState()
+	c := s.Catalog
+	c.Value.Sleep = s.LatestSleepGeneration(cs).Wake()
+	sendErr := sl.send(ctx, s, cs, c.Value.Sleep) // a slot that stays dormant is planned again
+	if !s.Catalog.Value.Sleep.Asleep() {
+		return sendErr
+	}
+	_, err := sl.op.commit(ctx, putCatalog(c), sl.op.serviceEventWrite("scale", alert.New("WokeUp", "woke up because {cause}", cause.Message)))
+	if err == nil {
+		sl.metrics.wakeUps.WithLabelValues(string(cause.Reason)).Inc()
+	}
+	return errors.Join(sendErr, err)
+}
+
+// send moves the slots on reachable hosts to the given generation. It includes slots that already seem
+// to be in the right state, so that an earlier command that is still on its way has no effect.
+func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.ClusterState, to fleet.SleepGeneration) error {
+	behind := slices.DeleteFunc(s.SleepingInstances(cs), func(i fleet.Instance) bool { return i.Sleep >= to || !cs.Hosts[i.Host].Reachable() })
+	return forEachParallel(s.Revisions, func(rev service.Doc[service.Revision]) error {
+		slots := slices.DeleteFunc(slices.Clone(rev.Value.Slots), func(slot service.Slot) bool {
+			return !slices.ContainsFunc(behind, func(i fleet.Instance) bool { return i.Slot == slot.ID })
+		})
+		return sl.starter.sendAssignmentsAt(ctx, nil, rev.Value, slots, sl.starter.minReady, to)
+	})
+}
+
+func countSleeping(services []*service.Snapshot) (n int) {
+	for _, s := range services {
+		if s.Catalog.Value.Sleep.Asleep() {
+			n++
+		}
+	}
+	return n
+}
+
+// activators returns the gateway listeners that can wake a service. Internal listeners are preferred,
+// because public ones may expect a load balancer in front of them.
+func activators(v routetable.Visibility, gateways routing.GatewayListeners) []string {
+	switch {
+	case v == routetable.Hidden:
+		return nil
+	case v == routetable.Internal || len(gateways.Internal) > 0:
+		return gateways.Internal
+	}
+	return gateways.Public
+}
+
+// Activators returns those of the gateways' listeners that can wake the service.
+func (s State) Activators(service string, gateways routing.GatewayListeners) []string {
+	return activators(s.cache.visibility(s.cache.snapshot(service)), gateways)
+}
+
+// activatorCheck returns the function for ClusterState.ActivatorProblem.
+func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (alert.Alert, bool) {
+	termAge := time.Since(c.termStart)
+	if slices.ContainsFunc(gateways, func(g service.KnownGateway) bool { return !g.Stale() }) {
+		c.gatewaySeen.Store(int64(termAge))
+	}
+	return func(name string) (alert.Alert, bool) {
+		problem := func(format string, args ...any) (alert.Alert, bool) {
+			return alert.New(service.ReasonNoActivator, format, args...), true
+		}
+		access, owner := c.cache.activatorAccess(name)
+		switch {
+		case access.Reason == exposure.ReasonCallerRestricted:
+			return problem("its policy restricts callers, which gateways cannot enforce; to admit every client of a gateway, run `fairlead expose {service}`", name)
+		case access.Visibility == routetable.Hidden:
+			return problem("gateways do not serve it")
+		case owner != "" && owner != name:
+			return problem("its name is a host name of service {owner}", owner)
+		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
+			return problem("no gateway is reachable")
+		case len(gateways) > 0 && access.Visibility == routetable.Internal && len(service.GatewayListeners(gateways).Internal) == 0:
+			return problem("it is cluster-local, and no gateway has an --internal-listen address")
+		}
+		return alert.Alert{}, false
+	}
+}
+
+// activatorAccess returns how gateways serve the service, and which service, if any, has claimed its
+// bare name as a host name.
+func (sc *storeCache) activatorAccess(name string) (access exposure.Access, owner string) {
+	s := sc.snapshot(name)
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.Access(s), sc.claims[name]
+}
