@@ -30,10 +30,11 @@ type serviceBalancer struct {
 	ejections  atomic.Uint64
 	dirty      atomic.Bool // endpoints were ejected since the table was built
 
-	mu           sync.Mutex
-	view         *view.Service
-	endpoints    []*lbEndpoint             // in rotation, sorted by ID
-	removedStats map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
+	mu            sync.Mutex
+	view          *view.Service
+	endpoints     []*lbEndpoint             // in rotation, sorted by ID
+	removedStats  map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
+	busyRevisions []string                  // those that had requests in flight at the last sample
 }
 
 // newServiceBalancer returns the balancer for one service. clock must return the time since Open.

@@ -2,7 +2,6 @@ package resolver
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -40,7 +39,7 @@ func (r *Resolver) runMaintenance(ctx context.Context) {
 				p.rebuildIfDirty()
 			}
 		case <-tick.C:
-			r.enqueueOutcomes(r.tick())
+			r.enqueueOutcomes(r.tick(), r.sampleLoads())
 		case <-ctx.Done():
 			return
 		}
@@ -58,10 +57,12 @@ func (r *Resolver) tick() (outcomes []*pb.InstanceOutcomes) {
 
 // enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking. Those
 // that do not fit in the queue are dropped and counted.
-func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes) {
-	for batch := range slices.Chunk(outcomes, maxEndpointsPerBatch) {
+func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes, loads []*pb.RevisionLoad) {
+	for ; len(outcomes)+len(loads) > 0; loads = nil {
+		batch := outcomes[:min(len(outcomes), maxEndpointsPerBatch)]
+		outcomes = outcomes[len(batch):]
 		select {
-		case r.outcomeBatches <- &pb.ReportOutcomesRequest{Rows: batch, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
+		case r.outcomeBatches <- &pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
 		default:
 			r.countDropped(len(batch))
 		}

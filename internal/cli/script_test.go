@@ -324,6 +324,7 @@ func (p *fakeServer) Epoch() view.Epoch {
 }
 func (p *fakeServer) Alerts() []alert.Alert                                       { return nil }
 func (p *fakeServer) ServiceAlerts(string) []alert.Alert                          { return nil }
+func (p *fakeServer) ScalingReasons(string) []alert.Alert                         { return nil }
 func (p *fakeServer) PendingStops(string) []service.PendingStop                   { return nil }
 func (p *fakeServer) RetryAt(string) time.Time                                    { return time.Time{} }
 func (p *fakeServer) RetireGateway(context.Context, string, ...store.Write) error { return nil }

@@ -49,6 +49,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	if s.GetWarm() != "" {
 		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
 	}
+	p.printScaling(s)
 	p.printRoutes(s.GetRoutes(), s.GetService())
 	p.printStrandedCredits(s.GetMissingCredits())
 	if s.GetView() != "" {
@@ -82,6 +83,16 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	if len(s.GetInstances()) > 0 {
 		p.line("")
 		p.printInstances(s.GetInstances())
+	}
+}
+
+// printScaling shows the reason for each autoscaled count, or only the range until there is one.
+func (p *printer) printScaling(s *fairleadv1.GetStatusResponse) {
+	for _, c := range s.GetScaling() {
+		p.line("autoscaling    %s", c.GetMessage())
+	}
+	if a := s.GetAutoscaling(); a != nil && len(s.GetScaling()) == 0 {
+		p.line("autoscaling    range %d-%d", a.GetMinInstances(), a.GetMaxInstances())
 	}
 }
 

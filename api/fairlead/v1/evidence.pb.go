@@ -166,8 +166,9 @@ func (x *ReportOutcomesRequest) GetLoads() []*RevisionLoad {
 	return nil
 }
 
-// RevisionLoad counts requests to one revision from clients that do not report which instances served
-// them, such as proxyless gRPC clients. It is never evidence about an instance.
+// RevisionLoad counts requests to one revision. It is never evidence about an instance. Gateways and
+// resolvers set only milli_concurrency. The other counts are from clients that do not report which
+// instances served them, such as proxyless gRPC clients.
 type RevisionLoad struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -177,9 +178,11 @@ type RevisionLoad struct {
 	Ok     uint32 `protobuf:"varint,3,opt,name=ok,proto3" json:"ok,omitempty"`
 	Failed uint32 `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`
 	// Requests in flight when the batch was made.
-	InFlight      uint32 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	InFlight uint32 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// Queued and in-flight requests, times 1000. A gateway reports the mean since its previous batch.
+	MilliConcurrency uint32 `protobuf:"varint,55,opt,name=milli_concurrency,json=milliConcurrency,proto3" json:"milli_concurrency,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RevisionLoad) Reset() {
@@ -243,6 +246,13 @@ func (x *RevisionLoad) GetFailed() uint32 {
 func (x *RevisionLoad) GetInFlight() uint32 {
 	if x != nil {
 		return x.InFlight
+	}
+	return 0
+}
+
+func (x *RevisionLoad) GetMilliConcurrency() uint32 {
+	if x != nil {
+		return x.MilliConcurrency
 	}
 	return 0
 }
@@ -1676,13 +1686,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
-	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\x89\x01\n" +
+	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\"\xb6\x01\n" +
 	"\fRevisionLoad\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +
 	"\x02ok\x18\x03 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x1b\n" +
-	"\tin_flight\x18\x05 \x01(\rR\binFlight\"\xe1\x01\n" +
+	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12+\n" +
+	"\x11milli_concurrency\x187 \x01(\rR\x10milliConcurrency\"\xe1\x01\n" +
 	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +

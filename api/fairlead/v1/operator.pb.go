@@ -1537,7 +1537,7 @@ type GetStatusResponse struct {
 	Health *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
 	// The host names whose certificates are valid or being obtained. Problems are listed in alerts.
 	Certificates []*Condition `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
-	// The autoscaling settings in effect. Unset if the count is fixed.
+	// The requested autoscaling settings. Unset if the count is fixed.
 	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	// The reason for the instance count of each autoscaled revision.
 	Scaling       []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`

@@ -114,6 +114,13 @@ func (b *outcomeBuffer) flush(upstream Upstream) {
 			Rows: slices.Collect(maps.Values(c.instances)), Loads: slices.Collect(maps.Values(c.revisions)),
 		})
 		clear(c.instances)
-		clear(c.revisions)
+		for key, l := range c.revisions {
+			// A last report of zero lets the control plane tell an idle client from one that is cut off.
+			if l.GetInFlight() > 0 {
+				c.revisions[key] = &pb.RevisionLoad{Service: l.GetService(), Revision: l.GetRevision()}
+			} else {
+				delete(c.revisions, key)
+			}
+		}
 	}
 }

@@ -19,7 +19,8 @@ type exchange struct {
 	ctx      context.Context // canceled by watchdog, or when the client disconnects
 	info     requestInfo
 	svc      *service
-	group    string // name of the chosen request group
+	group    string      // name of the chosen request group
+	counted  *groupQueue // the queue toward whose concurrency the request counts
 	entry    queueEntry
 	start    time.Time
 	deadline time.Time // for the first response byte
@@ -65,6 +66,7 @@ func (x *exchange) finish() {
 	x.body.stop()
 	x.watchdog.stop()
 	elapsed := time.Since(x.start)
+	x.stopCounting(x.start.Sub(x.g.start) + elapsed)
 	if x.r.ProtoMajor == 1 && !x.result.aborted { // limits the flush that follows the handler
 		_ = http.NewResponseController(x.w).SetWriteDeadline(x.start.Add(elapsed + clientIdleTimeout))
 	}
@@ -116,6 +118,7 @@ func (x *exchange) acquireInstance(retry bool) bool {
 		if gq == nil {
 			return false
 		}
+		x.countIn(gq)
 		t := &x.entry
 		if !gq.enqueue(t, time.Since(x.g.start), retry) && !x.awaitDecision(gq) {
 			return false

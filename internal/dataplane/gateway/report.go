@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -42,6 +41,7 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	sender.Go(func() { g.sendReports(ctx, cfg, batches) })
 	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
+	flushed := time.Since(g.start)
 	for number := uint64(1); ; {
 		select {
 		case <-ctx.Done():
@@ -53,9 +53,16 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 			g.metrics.ejections.Inc()
 			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
 		}
-		for batch := range slices.Chunk(rows, maxInstancesPerBatch) {
+		now := time.Since(g.start)
+		loads := g.router.flushLoads(flushed, now)
+		flushed = now
+		// An idle gateway reports too, because the autoscaler treats silence as unknown demand. Each batch
+		// repeats the loads, since it replaces those of the previous one.
+		for first := true; first || len(rows) > 0; first = false {
+			batch := rows[:min(len(rows), maxInstancesPerBatch)]
+			rows = rows[len(batch):]
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Zone: cfg.Zone}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: cfg.Zone}:
 			default:
 				g.metrics.droppedOutcomes.Add(float64(len(batch)))
 			}

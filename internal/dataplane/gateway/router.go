@@ -39,6 +39,8 @@ type groupQueue struct {
 	q   *dispatch.Queue
 	// responses counts the responses started by any instance in the group.
 	responses atomic.Uint64
+	// concurrency measures the demand for the group, for autoscaling.
+	concurrency concurrencyMeter
 	// view is the latest view of the service, or nil.
 	view   atomic.Pointer[view.Service]
 	router *requestRouter

@@ -65,12 +65,18 @@ func DecodeOutcomes(messages []*pb.InstanceOutcomes) (out []outcome.Observation,
 // DecodeLoads decodes per-revision request counts.
 func DecodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 	return convertAll(messages, func(m *pb.RevisionLoad) outcome.Load {
-		return outcome.Load{Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(), InFlight: m.GetInFlight()}
+		return outcome.Load{
+			Service: m.GetService(), Revision: m.GetRevision(), OK: m.GetOk(), Failed: m.GetFailed(),
+			InFlight: m.GetInFlight(), MilliConcurrency: m.GetMilliConcurrency(),
+		}
 	})
 }
 
 func loadToProto(l outcome.Load) *pb.RevisionLoad {
-	return &pb.RevisionLoad{Service: l.Service, Revision: l.Revision, Ok: l.OK, Failed: l.Failed, InFlight: l.InFlight}
+	return &pb.RevisionLoad{
+		Service: l.Service, Revision: l.Revision, Ok: l.OK, Failed: l.Failed,
+		InFlight: l.InFlight, MilliConcurrency: l.MilliConcurrency,
+	}
 }
 
 // EncodeRelayBatch converts the request outcomes that a relay merged from its clients to protobuf.

@@ -48,9 +48,9 @@ func (c *Controller) Alerts() []alert.Alert {
 // ServiceAlerts returns the active alerts of one service.
 func (c *Controller) ServiceAlerts(name string) []alert.Alert {
 	if message := c.NeedsOperator(name); message != "" {
-		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
+		return append([]alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}, c.scalingAlerts(name)...)
 	}
-	return nil
+	return c.scalingAlerts(name)
 }
 
 // details holds the machine-readable fields of an alert or step result, such as "host".

@@ -23,6 +23,7 @@ type cluster struct {
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
+	demand         demandMeter
 	rollbackWindow time.Duration
 
 	termStart time.Time           // when this replica became the leader
@@ -46,6 +47,8 @@ func (c *cluster) clusterState() *service.ClusterState {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.reservations),
+		Demand:             c.demand.measure,
+		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,
 		StrayDuration:      c.timers.strayFor,

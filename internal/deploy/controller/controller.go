@@ -31,6 +31,11 @@ type Config struct {
 	Callers Callers
 	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
+	// Requests supplies the demand by which services scale. If nil, they keep their counts.
+	Requests Requests
+	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
+	// block. ok is false if the number is unknown. If nil, pools keep their counts.
+	Backlog func(queue string) (unfinished int, ok bool)
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
@@ -92,6 +97,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.RollbackWindow = cmp.Or(cfg.RollbackWindow, defaultRollbackWindow)
 	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
 	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
+	cfg.Requests = cmp.Or[Requests](cfg.Requests, noRequests{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	if cfg.DigestKey == "" {
@@ -100,11 +106,15 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	if cfg.SetGateways == nil {
 		cfg.SetGateways = func(view.Epoch, []service.Gateway) {}
 	}
-	return &Controller{
+	c := &Controller{
 		cfg: cfg, elector: elector, metrics: newMetrics(cfg.Metrics),
 		ids:          &idGenerator{rand: cfg.Rand, monotonicRand: ulid.Monotonic(cfg.Rand, 0)},
 		restoreAlert: &alertSet{log: cfg.Logger},
 	}
+	if cfg.Metrics != nil {
+		cfg.Metrics.MustRegister(c.newScalingCollector())
+	}
+	return c
 }
 
 // Task returns the leader task that runs the controller.

@@ -100,12 +100,12 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
 		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
-		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 			w := ds.starter.excludeFullHosts(ds.op.clusterState())
+			n := ds.deployCount(rev, w)
 			var err error
-			placed, err = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w).Grow(n, w)
+			placed, err = evictDisconnected(rev, w).WithCount(ds.op.snapshot().Desired.Value, n).ShrinkUnhealthyFirst(n, w).Grow(n, w)
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errWaitTimeout) {
@@ -169,7 +169,7 @@ func plural(n int, noun string) string {
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.targetRevision(r), ds.op.clusterState()
-	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
+	if !ds.hasDeployCount(rev.Value) {
 		return false, nil
 	}
 	return !slices.ContainsFunc(rev.Value.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
@@ -206,7 +206,10 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit); err != nil {
 		return err
 	}
-	r.SetText("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
+	if err := ds.catchUp(ctx, r); err != nil {
+		return err
+	}
+	r.SetText("%s ready (healthy and live for %s)", plural(len(ds.op.targetRevision(r).Value.Slots), "instance"), ds.minReady)
 	return nil
 }
 
@@ -283,7 +286,10 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
-	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), ds.op.snapshot().Desired.Value.Autoscaling
+	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
+	if c.Value.Autoscaling.Enabled() {
+		c.Value.Instances = s.Desired.Value.Instances
+	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))

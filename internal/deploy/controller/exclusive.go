@@ -133,7 +133,8 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 		return none, err
 	}
 	s = h.op.snapshot()
-	rev, n := s.Revision(primaryRevision), s.EffectiveDesired().Instances
+	rev := s.Revision(primaryRevision)
+	n := s.InstanceCount(rev.Value)
 	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkUnhealthyFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
 	if err != nil {
 		return none, err

@@ -22,6 +22,7 @@ type executor struct {
 	collect     *revisionCleanupSaga
 	repair      *repairer
 	housekeeper *housekeeper
+	resizer     *resizer
 	metrics     *metrics
 }
 
@@ -69,6 +70,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
 			handover: handover, metrics: c.metrics,
 		},
+		resizer:     &resizer{op: op, starter: starter, stopper: stopper, metrics: c.metrics},
 		housekeeper: &housekeeper{op: op, timers: &t.timers},
 	}
 }

@@ -22,6 +22,7 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	s := h.op.snapshot()
 	c := s.Catalog
 	c.Value.ObservedGeneration = s.Desired.Value.Generation
+	c.Value.Instances, c.Value.Autoscaling = s.EffectiveDesired().Instances, s.EffectiveDesired().Autoscaling
 	_, err := h.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, h.op.service, s.Desired))
 	return err
 }

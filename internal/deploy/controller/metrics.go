@@ -15,6 +15,7 @@ type metrics struct {
 	isLeader          prometheus.Gauge
 	sagaAttempts      *prometheus.CounterVec
 	repairs           *prometheus.CounterVec
+	autoscales        *prometheus.CounterVec
 
 	sagaFailures     *prometheus.CounterVec
 	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
@@ -41,6 +42,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		isLeader:          gauge("leading", "1 if this replica is the leader, 0 otherwise."),
 		sagaAttempts:      counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
 		repairs:           counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
+		autoscales:        counter("autoscaler_changes_total", "Changes of instance counts by the autoscaler, by direction: up or down.", "direction"),
 
 		sagaFailures:     counter("operation_failures_total", "Failed attempts at rollouts and other service changes, by kind and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
@@ -48,7 +50,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 	}
 	if r != nil {
 		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
-		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts)
+		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.autoscales)
 	}
 	return m
 }

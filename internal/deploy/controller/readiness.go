@@ -305,12 +305,15 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 // enough for a revision that already serves, because scaling and repair add the rest.
 func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.clusterState()
-	n := s.EffectiveDesired().Instances
+	rev := s.Revision(share.Revision).Value
+	n := rd.op.countForTraffic(rev, share.Percent)
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	rev := s.Revision(share.Revision).Value
 	if s.Catalog.Value.Serves(share.Revision) {
+		if n > s.InstanceCount(rev) {
+			return false // it is autoscaled, and its share grows
+		}
 		n = 1
 		if len(rev.SlotsOnPartitionedHosts(w)) > 0 {
 			return true

@@ -40,8 +40,7 @@ func (sc *scaleSaga) definition() saga.Definition {
 // place chooses which instances to add, move and remove, and picks hosts for the new ones.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
-	n := s.EffectiveDesired().Instances
-	added, left := 0, 0
+	n, added, left := 0, 0, 0
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
 	resized, err := s.ResizeActive(w)
 	if err != nil {
@@ -54,17 +53,18 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		for _, slot := range rev.Value.SlotsOnDrainingHosts(w) {
 			drains[slot.Host] = true
 		}
-		placed := resized[i]
+		placed, count := resized[i], s.InstanceCount(rev.Value)
+		n = max(n, count)
 		for _, slot := range placed.Leaving[len(rev.Value.Leaving):] {
 			placed.AwaitingReplacement = append(slices.Clip(placed.AwaitingReplacement), slot.ID)
 		}
 		before := len(rev.Value.EvictLost(w).SlotsStayingInPlace(w))
-		added += max(n-before, 0)
-		left += max(before-n, 0) + len(rev.Value.SlotsOnDrainingHosts(w))
+		added += max(count-before, 0)
+		left += max(before-count, 0) + len(rev.Value.SlotsOnDrainingHosts(w))
 		next := service.Doc[service.Revision]{Value: placed, Version: rev.Version}
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
-			next.Value = placed.EvictDraining(n, w)
+			next.Value = placed.EvictDraining(count, w)
 			if err := sc.handover.beginReplacement(ctx, r, next); err != nil {
 				return err
 			}
@@ -104,7 +104,7 @@ func (sc *scaleSaga) reportPlacementError(ctx context.Context, r *saga.Run, caus
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
 	for _, rev := range s.ActiveRevisions() {
-		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.EffectiveDesired().Instances {
+		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.InstanceCount(rev.Value) {
 			return false, nil
 		}
 	}
@@ -148,7 +148,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.clusterState()
 	n := s.EffectiveDesired().Instances
 	for _, rev := range s.ActiveRevisions() {
-		shed := rev.Value.EvictDraining(n, w)
+		shed := rev.Value.EvictDraining(s.InstanceCount(rev.Value), w)
 		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement) > 0 {
 			shed.AwaitingReplacement = nil
 			r.Stage(putRevision(service.Doc[service.Revision]{Value: shed, Version: rev.Version}))

@@ -229,7 +229,7 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 		if pr.readiness.hasCapacity(p) {
 			continue
 		}
-		if err := pr.restartRevision(ctx, r, p.Revision); err != nil {
+		if err := pr.restartRevision(ctx, r, p.Revision, service.PercentOf(shares, p.Revision)); err != nil {
 			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
 		}
 		started++
@@ -237,14 +237,16 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 	return started, nil
 }
 
-// restartRevision starts instances of an existing revision and waits until they are ready.
-func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string) error {
+// restartRevision starts instances of an existing revision for percent of the traffic, and waits until
+// they are ready.
+func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string, percent int) error {
 	s := pr.op.snapshot()
-	rev, n := s.Revision(name), s.EffectiveDesired().Instances
+	rev := s.Revision(name)
 	if !rev.Exists() {
 		return fmt.Errorf("revision %s does not exist", name)
 	}
-	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
+	n := pr.op.countForTraffic(rev.Value, percent)
+	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).WithCount(s.EffectiveDesired(), n).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
 	if err != nil {
 		return err
 	}

@@ -26,6 +26,7 @@ type leaderTerm struct {
 	hostMonitor *hostMonitor
 	kills       *killRecorder
 	reconciler  *reconciler
+	autoscaler  *autoscaler
 	metrics     *metrics
 	timers      timers
 	stops       pendingStops
@@ -45,6 +46,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	t.cluster = &cluster{
 		leadership: t.leadership, cache: t.cache, timers: &t.timers, hosts: cfg.Hosts, gateways: cfg.Gateways,
 		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, placing: semaphore.NewWeighted(1), termStart: time.Now(),
+		demand: demandMeter{cache: t.cache, requests: cfg.Requests, backlog: cfg.Backlog},
 	}
 	t.feed = &routeFeed{
 		leadership: t.leadership, cache: t.cache, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
@@ -71,10 +73,15 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
 		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}
+	t.autoscaler = &autoscaler{
+		cache: t.cache, cluster: t.cluster, running: &t.running, log: cfg.Logger,
+		newResizer: func(name string) *resizer { return newExecutor(name, service.Work{}).resizer },
+		revisions:  map[string]*revisionScaling{}, tasks: map[scalingTask]bool{},
+	}
 	return t
 }
 
-// run runs the reconciler and the host and gateway monitors until ctx is done.
+// run runs the reconciler, the autoscaler and the host and gateway monitors until ctx is done.
 func (t *leaderTerm) run(ctx context.Context) {
 	t.metrics.setLeader(true)
 	t.running.Go(func() { t.members.runPeriodicChecks(ctx) })
@@ -82,6 +89,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
 	t.running.Go(func() { t.kills.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
+	t.running.Go(func() { t.autoscaler.run(ctx) })
 	<-ctx.Done()
 	t.metrics.setLeader(false)
 	t.running.Wait()

@@ -18,6 +18,7 @@ type timers struct {
 	unusedSince  map[string]time.Time      // when each revision or unassigned process became unused
 	exitEvents   map[string]exitCount      // process exits already in the event history, by slot key
 	hostContacts map[string]gatewayContact // when a gateway last saw each host
+	scaledAt     map[string]time.Time      // when the autoscaler last changed each revision
 }
 
 // gatewayContact records which gateway last saw a host, and when.
@@ -42,7 +43,10 @@ type retryTimer struct {
 }
 
 func newTimers() timers {
-	return timers{retries: map[string]retryTimer{}, unusedSince: map[string]time.Time{}, exitEvents: map[string]exitCount{}, hostContacts: map[string]gatewayContact{}}
+	return timers{
+		retries: map[string]retryTimer{}, unusedSince: map[string]time.Time{}, exitEvents: map[string]exitCount{},
+		hostContacts: map[string]gatewayContact{}, scaledAt: map[string]time.Time{},
+	}
 }
 
 // retryDue reports whether a failed saga may be retried now. Its backoff starts at the first call
@@ -142,6 +146,21 @@ func (t *timers) markExitsRecorded(slotKey string, totalExits int) {
 	t.exitEvents[slotKey] = exitCount{recorded: totalExits, at: time.Now()}
 }
 
+// markScaled notes that the autoscaler is about to assign slots of the revision.
+func (t *timers) markScaled(revision string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.scaledAt[revision] = time.Now()
+}
+
+// recentlyScaled reports whether hosts may not have reported the slots that the autoscaler assigned.
+func (t *timers) recentlyScaled(revision string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	at, ok := t.scaledAt[revision]
+	return ok && time.Since(at) < reportTimeout
+}
+
 // refreshHostContacts notes which hosts are connected to the gateways now. It returns a map from each
 // host to a gateway that has seen it within gatewayContactTTL.
 func (t *timers) refreshHostContacts(gateways []service.KnownGateway) map[string]string {
@@ -201,5 +220,6 @@ func (t *timers) prune(revisionExists, sagaExists func(name string) bool) {
 			delete(t.exitEvents, k)
 		}
 	}
+	maps.DeleteFunc(t.scaledAt, func(_ string, at time.Time) bool { return time.Since(at) >= reportTimeout })
 	maps.DeleteFunc(t.retries, func(id string, _ retryTimer) bool { return !sagaExists(id) })
 }

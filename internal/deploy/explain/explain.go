@@ -20,6 +20,7 @@ type Input struct {
 	Verdicts      map[string]service.InstanceHealth // by instance ID
 	IsLeader      bool                              // whether hosts and gateways report to this replica
 	PendingStops  []service.PendingStop             // instance stops that are waiting for clients
+	Scaling       alert.List                        // the reasons for autoscaled instance counts
 	ServiceAlerts alert.List                        // most severe first
 	ClientAlerts  alert.List                        // clients that are denied or that rejected an update
 	OtherAlerts   alert.List                        // alerts about instance health and the whole cluster
@@ -46,6 +47,7 @@ func Explain(input Input) Report {
 		{"desired", e.describeDesiredState()},
 		{"rollout", e.describeSagas()},
 		{"applied", e.describeCatalog()},
+		{"scaling", e.Scaling},
 		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
 		{"gateways", e.describeGateways()},
 		{"processes", e.describeProcesses()},

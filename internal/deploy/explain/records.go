@@ -23,11 +23,11 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 		return out
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
-		d.Generation, by, d.At, d.Instances, describeProgram(d.Template))
+		d.Generation, by, d.At, describeCount(d), describeProgram(d.Template))
 	out.Add("DesiredTraffic", "Requested traffic split, in percent: {traffic}.", formatTrafficSplit(d.Traffic))
-	if now := e.stored.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
+	if now := e.stored.EffectiveDesired(); describeCount(now) != describeCount(d) || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "The previous settings apply until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
-			now.Instances, formatTrafficSplit(now.Traffic), now.AllHostNames())
+			describeCount(now), formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
 	if d.AbortedGeneration > 0 {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.AbortedGeneration)
@@ -36,6 +36,14 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
 	}
 	return out
+}
+
+// describeCount returns the fixed instance count or the autoscaling range.
+func describeCount(d service.Desired) string {
+	if d.Autoscaling.Enabled() {
+		return d.Autoscaling.String()
+	}
+	return fmt.Sprint(d.Instances)
 }
 
 // describeProgram returns the template's pinned image, if any, followed by its command.

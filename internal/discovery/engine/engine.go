@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -133,6 +134,8 @@ type Config struct {
 // Engine tracks instances, evaluates their health and publishes views. It is active only while this
 // control-plane replica is the leader. It is safe for concurrent use.
 type Engine struct {
+	lastStream atomic.Uint64 // numbers the outcome streams
+
 	cfg Config
 	log *slog.Logger
 

@@ -20,7 +20,8 @@ func isFailing(succeeded, failed uint32) bool {
 type ClientReceiver struct {
 	engine   *Engine
 	stream   *evidence.ClientStream
-	identity authz.Caller   // checked against each service's allowed callers
+	identity authz.Caller // checked against each service's allowed callers
+	id       reporterID
 	labels   outcome.Caller // the client's zone and revision
 
 	term        *leaderState             // the leadership term in which lookupCache was filled
@@ -61,7 +62,11 @@ func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
 	role, name, _ := strings.Cut(identity, "/")
 	name, workload, _ := strings.Cut(name, "/")
 	caller := authz.Caller{Role: role, Name: name, Workload: workload}
-	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller}
+	id := reporterID{stream: e.lastStream.Add(1)}
+	if role == "gateway" {
+		id = reporterID{gateway: name}
+	}
+	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller, id: id}
 }
 
 // CountDiscarded counts n rows of outcomes that were rejected before they reached a receiver.
@@ -118,7 +123,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 	t.mu.Unlock()
 	t.ingest.CountDiscarded(outcome.NotAllowed, forbidden)
 	if t.ingest.AddOutcomes(r.stream, evidence.Batch{Sequence: sequence, Caller: r.labels, Instances: r.rows}) {
-		t.addLoads(loads, outcome.MaxBatchInstances, r.checkLoad)
+		t.addLoads(r.id, loads, outcome.MaxBatchInstances, r.checkLoad)
 	}
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
@@ -144,10 +149,13 @@ func (r *ClientReceiver) checkLoad(l *outcome.Load) outcome.DiscardReason {
 type RelayReceiver struct {
 	engine *Engine
 	stream evidence.RelayDeduplicator
+	id     reporterID
 }
 
 // NewRelayReceiver returns a receiver for the request outcomes that one relay forwards.
-func (e *Engine) NewRelayReceiver() *RelayReceiver { return &RelayReceiver{engine: e} }
+func (e *Engine) NewRelayReceiver() *RelayReceiver {
+	return &RelayReceiver{engine: e, id: reporterID{stream: e.lastStream.Add(1)}}
+}
 
 // AddWireBytes adds the bytes of the reports that the relay received, and of the requests they cover,
 // to the traffic metrics.
@@ -173,7 +181,7 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 	t.mu.Unlock()
 	if t.ingest.AddMerged(&r.stream, evidence.MergedBatch{Sequence: m.Sequence, Reports: uint32(m.Reports), Labels: m.Labels, Subtotals: m.ServiceSubtotals, Instances: rows}) {
 		// The relay has checked its clients' loads.
-		t.addLoads(m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
+		t.addLoads(r.id, m.Loads, outcome.MaxRelayBatchInstances, func(*outcome.Load) outcome.DiscardReason { return "" })
 	}
 	if slices.ContainsFunc(m.Instances, func(o outcome.MergedOutcomes) bool { return o.Refused != 0 }) {
 		t.requestFlush()

@@ -51,6 +51,8 @@ type leaderState struct {
 	archiveDue  chan struct{} // signals that buffered evidence is due to be archived
 	urgent      chan struct{} // signals a change that must not wait for the tick
 
+	concurrency concurrencyTable
+
 	// One lock guards the remaining components, so that a tick is atomic.
 	mu         sync.Mutex
 	reg        *registry.Registry

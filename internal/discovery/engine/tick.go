@@ -52,6 +52,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 		ls.engine.changed.Notify()
 	}
 	if tick.Number%cleanupInterval == 0 {
+		ls.concurrency.prune(time.Now())
 		ls.mu.Lock()
 		ls.forgetServices()
 		ls.latency.dropOldFailures(time.Now())

@@ -3,6 +3,7 @@ package engine
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
@@ -25,8 +26,8 @@ type RevisionTraffic struct {
 	Revision string // empty for a service without revisions
 	// Requests and Errors are per second.
 	Requests, Errors float64
-	// InFlight is the number of concurrent requests. Clients that identify instances contribute the
-	// duration of their requests, once those have ended.
+	// InFlight is the number of concurrent requests. It is measured both by the durations of ended
+	// requests and by [Engine.Concurrency], which includes queued and unfinished ones. The larger counts.
 	InFlight float64
 	// UnattributedRequests and UnattributedErrors are the parts of Requests and Errors from clients that
 	// do not report which instances they called.
@@ -51,12 +52,13 @@ func (e *Engine) Traffic(service string) []RevisionTraffic {
 }
 
 // trafficCounts sums a revision's requests over one or more ticks.
-type trafficCounts struct{ requests, errors, busySeconds, unattributedRequests, unattributedErrors float64 }
+type trafficCounts struct{ requests, errors, busySeconds, concurrency, unattributedRequests, unattributedErrors float64 }
 
 func (c *trafficCounts) add(o trafficCounts) {
 	c.requests += o.requests
 	c.errors += o.errors
 	c.busySeconds += o.busySeconds
+	c.concurrency += o.concurrency
 	c.unattributedRequests += o.unattributedRequests
 	c.unattributedErrors += o.unattributedErrors
 }
@@ -102,7 +104,7 @@ func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
 		}
 		if sum != (trafficCounts{}) {
 			out = append(out, RevisionTraffic{
-				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, InFlight: sum.busySeconds / n,
+				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, InFlight: max(sum.busySeconds, sum.concurrency) / n,
 				UnattributedRequests: sum.unattributedRequests / n, UnattributedErrors: sum.unattributedErrors / n,
 			})
 		}
@@ -130,8 +132,8 @@ func (ls *leaderState) recordTraffic(tick evidence.Tick) {
 
 // addLoads adds loads to their revisions' traffic, unless there are more than limit. check returns the
 // reason to discard a load, or "".
-func (ls *leaderState) addLoads(loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
-	if len(loads) == 0 {
+func (ls *leaderState) addLoads(from reporterID, loads []outcome.Load, limit int, check func(*outcome.Load) outcome.DiscardReason) {
+	if len(loads) == 0 && from.gateway == "" {
 		return
 	}
 	if len(loads) > limit {
@@ -140,6 +142,7 @@ func (ls *leaderState) addLoads(loads []outcome.Load, limit int, check func(*out
 	}
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
+	accepted := make([]outcome.Load, 0, len(loads))
 	for i := range loads {
 		l := &loads[i]
 		s, reason := ls.services.get(l.Service), outcome.UnknownRevision
@@ -154,8 +157,11 @@ func (ls *leaderState) addLoads(loads []outcome.Load, limit int, check func(*out
 		s.traffic.add(l.Revision, trafficCounts{
 			requests: requests, errors: errors, unattributedRequests: requests, unattributedErrors: errors,
 			busySeconds: float64(l.InFlight), // a client reports once per second
+			concurrency: l.Concurrency(),
 		})
+		accepted = append(accepted, *l)
 	}
+	ls.concurrency.record(from, accepted, time.Now())
 }
 
 // hasRevision reports whether clients may send requests to the revision.

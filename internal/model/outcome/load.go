@@ -1,18 +1,27 @@
 package outcome
 
-// Load counts one second of requests to a revision from clients that do not report which instances
-// served them, such as proxyless gRPC clients. It is never evidence about an instance.
+// Load counts one second of requests to a revision. It is never evidence about an instance.
 type Load struct {
-	Service, Revision    string
+	Service, Revision string
+	// OK, Failed and InFlight are from clients that do not report which instances served them, such as
+	// proxyless gRPC clients.
 	OK, Failed, InFlight uint32
+	// MilliConcurrency is the number of queued and in-flight requests at gateways and resolvers, times 1000.
+	MilliConcurrency uint32
 }
 
+// Concurrency returns the number of concurrent requests from all kinds of client.
+func (l *Load) Concurrency() float64 { return float64(l.InFlight) + float64(l.MilliConcurrency)/1000 }
+
 // Valid reports whether the counts are plausible for a single client.
-func (l *Load) Valid() bool { return max(l.OK, l.Failed, l.InFlight) <= MaxCount }
+func (l *Load) Valid() bool {
+	return max(l.OK, l.Failed, l.InFlight, l.MilliConcurrency/1000) <= MaxCount
+}
 
 // Add adds the counts of o to l. Sums saturate instead of overflowing.
 func (l *Load) Add(o Load) {
 	saturatingAdd(&l.OK, o.OK)
 	saturatingAdd(&l.Failed, o.Failed)
 	saturatingAdd(&l.InFlight, o.InFlight)
+	saturatingAdd(&l.MilliConcurrency, o.MilliConcurrency)
 }

@@ -58,6 +58,8 @@ type Leader interface {
 	AssessHosts(*service.ClusterState)
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
+	// ScalingReasons explains the instance count of each autoscaled revision.
+	ScalingReasons(service string) []alert.Alert
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
 	// RetireHost removes a host and commits writes in the same transaction.

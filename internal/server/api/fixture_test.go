@@ -133,10 +133,12 @@ func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.
 	return emit(service.LogBatch{Lines: w.lines})
 }
 
-func (w *fixture) AssessHosts(*service.ClusterState)         {}
-func (w *fixture) Leading() bool                             { return true }
-func (w *fixture) Epoch() view.Epoch                         { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
-func (w *fixture) RetryAt(string) time.Time                  { return w.retryAt }
+func (w *fixture) AssessHosts(*service.ClusterState)   {}
+func (w *fixture) Leading() bool                       { return true }
+func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
+func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
+
 func (w *fixture) PendingStops(string) []service.PendingStop { return w.stops }
 func (w *fixture) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }
 func (w *fixture) ServiceAlerts(string) []alert.Alert        { return w.alerts }

@@ -38,6 +38,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		Verdicts:      a.health.verdicts(name),
+		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -46,6 +47,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
 	}
+	out.Autoscaling, out.Scaling = servicepb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {

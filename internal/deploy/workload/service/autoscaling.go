@@ -55,7 +55,7 @@ func (a Autoscaling) EffectiveTargetBacklog() int {
 // EffectiveTargetConcurrency returns the target for instances of t. It never exceeds their
 // concurrency limit.
 func (a Autoscaling) EffectiveTargetConcurrency(t Template) int {
-	limit := cmp.Or(t.Concurrency, DefaultConcurrency)
+	limit := t.MaxConcurrency()
 	return min(cmp.Or(a.TargetConcurrency, max(limit*DefaultTargetPercent/100, 1)), limit)
 }
 
@@ -77,6 +77,12 @@ func (a Autoscaling) validate(t Template) error {
 		return naming.Invalidf("", "invalid target backlog %d: must be between 1 and %d", a.TargetBacklog, maxTargetBacklog)
 	case a.IdleTimeout != 0 && (a.IdleTimeout < minIdleTimeout || a.IdleTimeout > maxDuration):
 		return naming.Invalidf("", "invalid idle timeout %s: must be between %s and %s", a.IdleTimeout, minIdleTimeout, maxDuration)
+	case t.HasPort() && a.TargetBacklog != 0:
+		return naming.Invalidf("use --target-concurrency", "a service scales by its requests, so it cannot have a target backlog")
+	case !t.HasPort() && a.TargetConcurrency != 0:
+		return naming.Invalidf("use --target-backlog", "a pool receives no requests, so it cannot have a target concurrency")
+	case !t.HasPort() && t.Queue == "":
+		return naming.Invalidf("deploy it with --queue, or give it a fixed count", "a pool without a queue has no backlog to scale by")
 	case a.Min == 0 && t.EffectiveProtocol() == view.TCP:
 		return naming.Invalidf("set --min-instances to 1 or more", "a tcp service cannot scale to zero, because gateways cannot hold its connections")
 	}

@@ -324,7 +324,6 @@ func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 }
 
 func (p planner) planScale() Work {
-	n := p.snapshot.EffectiveDesired().Instances
 	for _, r := range p.snapshot.ActiveRevisions() {
 		if gone := r.Value.SlotsOnLostHosts(p.cluster); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
@@ -332,7 +331,7 @@ func (p planner) planScale() Work {
 		if drains := r.Value.SlotsOnDrainingHosts(p.cluster); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
 		}
-		if len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
+		if n := p.snapshot.InstanceCount(r.Value); len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
 		}
 	}

@@ -118,6 +118,8 @@ type Revision struct {
 	Template   Template `json:"template"`
 	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
+	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.
+	AutoscaledCount int `json:"autoscaledCount,omitempty"`
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
 	// its host has persisted the command.
 	Leaving []Slot `json:"leaving,omitempty"`

@@ -212,6 +212,9 @@ func (p planner) planRepairSlots() Work {
 		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) || p.snapshot.startBlockedByRestore(r.Value, p.cluster) {
 			continue
 		}
+		if p.cluster.RecentlyScaled != nil && p.cluster.RecentlyScaled(r.Value.Name) {
+			continue
+		}
 		if lost := r.Value.MissingSlots(p.cluster); len(lost) > 0 {
 			return Work{Kind: WorkRepairSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host)}
 		}
@@ -261,7 +264,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		}
 		r := doc.Value
 		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.hasUnfinishedSaga() && anyStoppable(r.Leaving, p.cluster) {
+			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.AutoscalerStops(r) {
 				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
@@ -270,7 +273,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < CollectAfter {
 			continue
 		}
-		if (r.State == RevisionRetired || p.snapshot.IsFailedRelease(r.Name)) && !anyStoppable(r.Leaving, p.cluster) && len(r.Slots) == 0 {
+		if (r.State == RevisionRetired || p.snapshot.IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
 			continue // its hosts are disconnected
 		}
 		if reach == nil {
@@ -291,10 +294,10 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 	return cleanups
 }
 
-// anyStoppable reports whether a stop can complete now for any of the slots. That requires a
+// HasStoppableSlots reports whether a stop can complete now for any leaving slot. That requires a
 // connected host, or one that an operator has removed, whose processes are assumed to have exited.
-func anyStoppable(slots []Slot, cs *ClusterState) bool {
-	return slices.ContainsFunc(slots, func(s Slot) bool { return cs.Hosts[s.Host].Connected || cs.IsRetired(s.Host) })
+func (r Revision) HasStoppableSlots(cs *ClusterState) bool {
+	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.Hosts[s.Host].Connected || cs.IsRetired(s.Host) })
 }
 
 // RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not

@@ -14,11 +14,11 @@ import (
 func (s *Snapshot) ResizeActive(cs *ClusterState) ([]Revision, error) {
 	var out []Revision
 	for _, doc := range s.ActiveRevisions() {
-		placed, err := doc.Value.Resize(s.EffectiveDesired().Instances, cs)
+		placed, err := doc.Value.Resize(s.InstanceCount(doc.Value), cs)
 		if err != nil {
 			return nil, err
 		}
-		out, cs = append(out, placed), cs.withReservation(placed)
+		out, cs = append(out, placed.WithCount(s.EffectiveDesired(), s.InstanceCount(doc.Value))), cs.withReservation(placed)
 	}
 	return out, nil
 }

@@ -73,6 +73,11 @@ type ClusterState struct {
 	Reservations func() Reservations
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
+	// Demand returns the service's current demand. It may be nil.
+	Demand func(*Snapshot) Demand
+	// RecentlyScaled reports whether hosts may not have received the revision's newest slots from the
+	// autoscaler yet. It may be nil.
+	RecentlyScaled func(revision string) bool
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.

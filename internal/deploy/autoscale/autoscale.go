@@ -1,0 +1,160 @@
+// Package autoscale computes an instance count from measurements of demand. It scales up quickly and
+// down slowly, and never scales down while measurements are missing. The package uses no clock, I/O
+// or goroutines.
+package autoscale
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+const (
+	// MeanWindow is the period over which demand is averaged.
+	MeanWindow = 6 * time.Second
+	// ScaleDownDelay is the default for Spec.ScaleDownDelay.
+	ScaleDownDelay = time.Minute
+	// burstFactor is how many times the capacity a single sample must be to count without averaging.
+	burstFactor = 2
+)
+
+// Spec holds the scaling settings of one revision.
+type Spec struct {
+	Min, Max int
+	// Target is the demand that one instance should handle. It must be positive.
+	Target float64
+	// ScaleDownDelay is how long an instance must be surplus before it is removed.
+	ScaleDownDelay time.Duration
+	// IdleTimeout replaces ScaleDownDelay for the last instance.
+	IdleTimeout time.Duration
+}
+
+// Instances returns the number of instances that demand needs, ignoring Min and Max.
+func (s Spec) Instances(demand float64) int {
+	const roundingError = 1e-9
+	return int(math.Ceil(min(demand/s.Target, math.MaxInt32) - roundingError))
+}
+
+// Clamp returns n limited to the range from Min to Max.
+func (s Spec) Clamp(n int) int { return min(max(n, s.Min), s.Max) }
+
+// Sample is one measurement of concurrent requests or unfinished tasks.
+type Sample struct {
+	// At is the time of the measurement on a monotonic clock.
+	At     time.Duration
+	Demand float64
+	// Unconfirmed is additional demand from sources that have stopped reporting. It keeps instances
+	// running, but does not add any.
+	Unconfirmed float64
+	// Incomplete is set if an unknown amount of demand is missing.
+	Incomplete bool
+}
+
+// Reason identifies what determines an instance count.
+type Reason string
+
+// The reasons for a [Decision].
+const (
+	OnTarget         Reason = "OnTarget"         // the count is what the mean demand needs
+	Burst            Reason = "Burst"            // demand has jumped, so it was not averaged
+	AtMinimum        Reason = "AtMinimum"        // demand needs fewer than Spec.Min
+	AtMaximum        Reason = "AtMaximum"        // demand needs more than Spec.Max
+	ScaleDownDelayed Reason = "ScaleDownDelayed" // more instances were needed recently
+	ReportsMissing   Reason = "ReportsMissing"   // the count is kept because demand is not fully known
+)
+
+// Decision is an instance count and the numbers behind it.
+type Decision struct {
+	Count  int
+	Reason Reason
+	// Demand is the measurement that the decision is based on, and Needed the count that it requires.
+	Demand float64
+	Needed int
+	// Wait is the time until the count may drop. It is set only for [ScaleDownDelayed].
+	Wait time.Duration
+}
+
+// Scaler holds the recent history of one revision. The zero value is ready to use, and treats the
+// count that it is first given as needed at that time. A new leader therefore keeps the count.
+type Scaler struct {
+	samples []Sample // within MeanWindow, oldest first
+	// peaks lists when each count was last needed. Counts descend while times ascend.
+	peaks []peak
+	count int // the current count as of the previous call
+	// burstEnd is when the mean will have caught up with the last burst.
+	burstEnd time.Duration
+}
+
+type peak struct {
+	at    time.Duration
+	count int
+}
+
+// Decide records a sample and returns the count to run, given the current one. Samples must arrive in
+// order and at regular intervals.
+func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
+	now := sample.At
+	s.samples = append(slices.DeleteFunc(s.samples, func(x Sample) bool { return now-x.At >= MeanWindow }), sample)
+	d := Decision{Reason: OnTarget, Demand: s.meanDemand()}
+	if sample.Demand > 0 && sample.Demand >= burstFactor*spec.Target*float64(current) {
+		s.burstEnd = now + MeanWindow
+	}
+	if now < s.burstEnd && sample.Demand > d.Demand {
+		d.Reason, d.Demand = Burst, sample.Demand
+	}
+	d.Needed = spec.Instances(d.Demand)
+
+	// Added instances get the full delay, even if a rollout added them before their traffic arrived.
+	if current > s.count || sample.Incomplete {
+		s.recordPeak(now, current)
+	}
+	s.count = current
+	presumed := min(spec.Instances(d.Demand+sample.Unconfirmed), current)
+	s.recordPeak(now, min(max(d.Needed, presumed), spec.Max))
+	held, wait := s.highestPeak(spec, now)
+
+	d.Count = spec.Clamp(max(d.Needed, min(held, current)))
+	switch {
+	case d.Needed > spec.Max:
+		d.Reason = AtMaximum
+	case d.Count == d.Needed:
+	case d.Count == spec.Min:
+		d.Reason = AtMinimum
+	case sample.Incomplete || presumed >= d.Count:
+		d.Reason = ReportsMissing
+	default:
+		d.Reason, d.Wait = ScaleDownDelayed, wait
+	}
+	return d
+}
+
+func (s *Scaler) meanDemand() (mean float64) {
+	for _, x := range s.samples {
+		mean += x.Demand
+	}
+	return mean / float64(len(s.samples))
+}
+
+// recordPeak notes that count instances are needed now.
+func (s *Scaler) recordPeak(now time.Duration, count int) {
+	if count > 0 {
+		s.peaks = append(slices.DeleteFunc(s.peaks, func(p peak) bool { return p.count <= count }), peak{now, count})
+	}
+}
+
+// highestPeak returns the highest count that was needed recently, and the time until it expires.
+func (s *Scaler) highestPeak(spec Spec, now time.Duration) (count int, expiresIn time.Duration) {
+	for len(s.peaks) > 0 {
+		p := s.peaks[0]
+		if left := p.at + spec.ScaleDownDelay - now; left > 0 && p.count > 1 {
+			return p.count, left
+		}
+		if len(s.peaks) == 1 { // the newest peak is when an instance was last needed
+			if left := p.at + spec.IdleTimeout - now; left > 0 {
+				return 1, left
+			}
+		}
+		s.peaks = s.peaks[1:]
+	}
+	return 0, 0
+}

@@ -1,0 +1,142 @@
+package controller
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+)
+
+// Reasons why the autoscaler cannot apply the count that demand requires.
+const (
+	reasonNoCapacity          autoscale.Reason = "NoCapacity"
+	reasonInstancesCrashing   autoscale.Reason = "InstancesCrashing"
+	reasonOperationInProgress autoscale.Reason = "OperationInProgress"
+)
+
+// ReasonScalingLimited is the alert for a revision that has long had fewer instances than it needs.
+const ReasonScalingLimited alert.Reason = "ScalingLimited"
+
+// shortfallAlertDelay is how long a revision must lack instances before it is alerted on.
+const shortfallAlertDelay = time.Minute
+
+// scalingStatus is the autoscaler's latest decision about a revision.
+type scalingStatus struct {
+	autoscale.Decision
+	service, revision string
+	queue             string // set for a worker pool
+	settings          service.Autoscaling
+	spec              autoscale.Spec
+	current           int       // the count before the decision
+	missing           []string  // the sources whose demand is unknown
+	shortage          error     // set for reasonNoCapacity
+	shortSince        time.Time // since when Count has been below Needed, if it is
+}
+
+func (st *scalingStatus) trackShortfall(previous scalingStatus) {
+	if st.Count < st.Needed {
+		st.shortSince = cmp.Or(previous.shortSince, time.Now())
+	}
+}
+
+func (st *scalingStatus) direction() string {
+	if st.Count > st.current {
+		return "up"
+	}
+	return "down"
+}
+
+// describe explains the count.
+func (st *scalingStatus) describe() alert.Alert {
+	unit, command := "concurrent requests", "fairlead scale"
+	if st.queue != "" {
+		unit, command = "unfinished tasks in queue "+st.queue, "fairlead pool scale"
+	}
+	a := alert.New(alert.Reason(st.Reason), "{revision} is scaled to {count} (range {range}). Demand is {demand} "+unit+", which needs {needed} at {target} per instance.",
+		st.revision, st.Count, st.settings, strconv.FormatFloat(float64(int64(st.Demand*10))/10, 'f', -1, 64), st.Needed, st.spec.Target)
+	switch st.Reason {
+	case autoscale.Burst:
+		return a.Append(" It is rising quickly.")
+	case autoscale.AtMinimum:
+		return a.AppendIf(st.settings.Min > 0, " The minimum for this revision is {min}.", st.spec.Min)
+	case autoscale.AtMaximum:
+		return a.Append(" To allow more, run `"+command+" {service} --max-instances N`.", st.service)
+	case autoscale.ScaleDownDelayed:
+		return a.Append(" Scaling down in {wait} if demand stays low.", st.Wait)
+	case autoscale.ReportsMissing:
+		missing := st.missing
+		if len(missing) == 0 {
+			missing = []string{"clients that had requests in flight"}
+		}
+		return a.Append(" Not scaling down, because reports are missing from {missing}.", missing)
+	case reasonNoCapacity:
+		return a.Append(" Scaling up is blocked: {error}. Add a host, or scale another workload down.", st.shortage)
+	case reasonInstancesCrashing:
+		return a.Append(" Not scaling up, because at least half of the instances keep exiting. Run `fairlead logs {service}`.", st.service)
+	case reasonOperationInProgress:
+		return a.Append(" The count changes after the operation in progress.")
+	}
+	return a
+}
+
+// scalingStatuses returns the latest decisions about the named service, or about all if name is empty.
+func (c *Controller) scalingStatuses(name string) (out []scalingStatus) {
+	t := c.currentTerm()
+	if t == nil {
+		return nil
+	}
+	t.autoscaler.mu.Lock()
+	defer t.autoscaler.mu.Unlock()
+	for _, r := range t.autoscaler.revisions {
+		if name == "" || r.status.service == name {
+			out = append(out, r.status)
+		}
+	}
+	slices.SortFunc(out, func(a, b scalingStatus) int { return cmp.Compare(a.revision, b.revision) })
+	return out
+}
+
+// ScalingReasons explains the instance count of each of the service's autoscaled revisions. It returns
+// nil if this replica is not the leader.
+func (c *Controller) ScalingReasons(name string) (out []alert.Alert) {
+	for _, st := range c.scalingStatuses(name) {
+		out = append(out, st.describe())
+	}
+	return out
+}
+
+// scalingAlerts returns an alert for each revision that has lacked instances for shortfallAlertDelay.
+func (c *Controller) scalingAlerts(name string) (out []alert.Alert) {
+	for _, st := range c.scalingStatuses(name) {
+		if !st.shortSince.IsZero() && time.Since(st.shortSince) >= shortfallAlertDelay {
+			a := st.describe()
+			a.Details["service"], a.Details["cause"] = name, string(st.Reason)
+			a.Reason, a.Since = ReasonScalingLimited, st.shortSince
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+// newScalingCollector exports the autoscaler's latest decisions.
+func (c *Controller) newScalingCollector() prometheus.Collector {
+	m := &telemetry.Collector{Prefix: "fairlead_control_autoscaler_"}
+	demand := m.Desc("demand", "Concurrent requests or unfinished tasks on which the instance count is based.", "service", "revision")
+	needed := m.Desc("needed_instances", "Instances that the demand requires, ignoring the minimum and maximum.", "service", "revision")
+	count := m.Desc("instances", "The instance count that the autoscaler has chosen.", "service", "revision")
+	m.Scrape = func(out telemetry.Samples) {
+		for _, st := range c.scalingStatuses("") {
+			out.Gauge(demand, st.Demand, st.service, st.revision)
+			out.Gauge(needed, float64(st.Needed), st.service, st.revision)
+			out.Gauge(count, float64(st.Count), st.service, st.revision)
+		}
+	}
+	return m
+}

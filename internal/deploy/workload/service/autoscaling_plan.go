@@ -1,0 +1,160 @@
+package service
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+)
+
+// Demand is the latest measurement of a workload's concurrent requests or unfinished tasks.
+type Demand struct {
+	// ByRevision is the reported demand.
+	ByRevision map[string]float64
+	// Unconfirmed is the last demand of clients that have stopped reporting, by revision.
+	Unconfirmed map[string]float64
+	// Missing names the gateways or the queue whose demand is unknown.
+	Missing []string
+}
+
+// Total returns the reported demand of all revisions.
+func (d Demand) Total() (sum float64) {
+	for _, v := range d.ByRevision {
+		sum += v
+	}
+	return sum
+}
+
+// PercentOf returns the revision's part of the traffic split.
+func PercentOf(shares []TrafficShare, revision string) (percent int) {
+	for _, p := range shares {
+		if p.Revision == revision {
+			percent += p.Percent
+		}
+	}
+	return percent
+}
+
+// percentOfCount returns percent of n, rounded up.
+func percentOfCount(n, percent int) int { return (n*percent + 99) / 100 }
+
+// spec returns the settings for a revision of t that has the given share of the traffic. The minimum
+// is divided by share. A service keeps one slot per revision, which sleeps if a.Min is zero.
+func (a Autoscaling) spec(t Template, percent int) autoscale.Spec {
+	spec := autoscale.Spec{
+		Min: percentOfCount(a.Min, percent), Max: a.Max, Target: float64(a.EffectiveTargetBacklog()),
+		ScaleDownDelay: min(autoscale.ScaleDownDelay, a.EffectiveIdleTimeout()), IdleTimeout: a.EffectiveIdleTimeout(),
+	}
+	if t.HasPort() {
+		spec.Min, spec.Target = max(spec.Min, 1), float64(a.EffectiveTargetConcurrency(t))
+	}
+	return spec
+}
+
+// Autoscaled reports whether the instance count of the serving revisions follows demand.
+func (s *Snapshot) Autoscaled() bool {
+	d := s.Desired.Value
+	possible := d.Autoscaling.Enabled() || d.PreviousSettings != nil && d.PreviousSettings.Autoscaling.Enabled()
+	return possible && !d.Deleted && s.EffectiveDesired().Autoscaling.Enabled()
+}
+
+// ScalingSpec returns the autoscaling settings of an active revision.
+func (s *Snapshot) ScalingSpec(r Revision) autoscale.Spec {
+	return s.EffectiveDesired().Autoscaling.spec(r.Template, PercentOf(s.Catalog.Value.Traffic, r.Name))
+}
+
+// InstanceCount returns how many instances an active revision should have.
+func (s *Snapshot) InstanceCount(r Revision) int {
+	if !s.Autoscaled() {
+		return s.EffectiveDesired().Instances
+	}
+	return s.ScalingSpec(r).Clamp(cmp.Or(r.AutoscaledCount, len(r.Slots)))
+}
+
+// StartingCount returns how many instances r needs before it gets the given percentage of the traffic
+// under the settings of d. With autoscaling, that is its share of the current demand or of the
+// instances that serve now, whichever is more, and at least one.
+func (s *Snapshot) StartingCount(d Desired, r Revision, percent int, cs *ClusterState) int {
+	if !d.Autoscaling.Enabled() {
+		return d.Instances
+	}
+	serving := 1 // each revision's count is rounded up, so only one of their last instances is counted
+	for _, doc := range s.Revisions {
+		if s.Catalog.Value.Serves(doc.Value.Name) {
+			serving += max(s.InstanceCount(doc.Value)-1, 0)
+		}
+	}
+	spec, n := d.Autoscaling.spec(r.Template, percent), max(percentOfCount(serving, percent), 1)
+	if cs.Demand != nil {
+		n = max(n, spec.Instances(cs.Demand(s).Total()*float64(percent)/100))
+	}
+	return spec.Clamp(n)
+}
+
+// WithCount returns r with n recorded as its count, if d uses autoscaling.
+func (r Revision) WithCount(d Desired, n int) Revision {
+	if r.AutoscaledCount = 0; d.Autoscaling.Enabled() {
+		r.AutoscaledCount = n
+	}
+	return r
+}
+
+// ResizeToFit is like [Revision.Resize], but adds only as many instances as the hosts accept. It
+// returns the count that was reached, and why that is less than n.
+func (r Revision) ResizeToFit(n int, cs *ClusterState) (_ Revision, count int, shortage error) {
+	placed, err := r.Resize(n, cs)
+	return placed, len(placed.SlotsStayingInPlace(cs)), err
+}
+
+// crashLoopLimit is the count up to which a revision with mostly crashing instances may grow. A few
+// more instances help if overload is the cause.
+const crashLoopLimit = 3
+
+// GrowthLimit returns the highest count that r may be scaled up to, given the state of its instances.
+func (r Revision) GrowthLimit(cs *ClusterState) int {
+	if crashing := len(r.CrashingSlots(cs)); crashing > 0 && 2*crashing >= len(r.Slots) {
+		return crashLoopLimit
+	}
+	return MaxInstances
+}
+
+// AutoscalerPlaces reports whether the autoscaler starts and stops r's instances itself. An exclusive
+// revision's instances must not start during a handover, so only the service's worker starts them.
+func (s *Snapshot) AutoscalerPlaces(r Revision) bool {
+	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.mustStayStopped(r)
+}
+
+// AutoscalerStops reports whether the autoscaler stops r's leaving slots, instead of a cleanup saga.
+func (s *Snapshot) AutoscalerStops(r Revision) bool {
+	return len(r.Leaving) > 0 && len(r.AwaitingReplacement) == 0 && s.AutoscalerPlaces(r)
+}
+
+// AutoscalingSuspended reports whether the service's records are unreadable, being deleted, or possibly
+// outdated after a restore from backup. Its instances must then be left alone.
+func (s *Snapshot) AutoscalingSuspended(cs *ClusterState) bool {
+	deleting := func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind == WorkDelete }
+	return len(s.Corrupt) > 0 || s.Routes.Value.Withheld || slices.ContainsFunc(s.Sagas, deleting) || len(s.UnrecordedInstances(cs)) > 0
+}
+
+// RolloutRunning reports whether a deploy or traffic change occupies the service's worker, which then
+// cannot repair the serving revisions.
+func (s *Snapshot) RolloutRunning() bool {
+	return s.anySagaRunning(func(r saga.Record) bool { return r.Kind == WorkDeploy || r.Kind == WorkTraffic })
+}
+
+// InstancesInUseBySaga reports whether a running saga may be waiting for, or replacing, the instances
+// of the serving revisions. None of them may be scaled away meanwhile.
+func (s *Snapshot) InstancesInUseBySaga() bool {
+	return s.anySagaRunning(func(r saga.Record) bool {
+		preparing := r.Kind == WorkDeploy && r.CurrentStep() != "routes" && r.CurrentStep() != "finalize"
+		return !preparing && r.Kind != WorkCollect
+	})
+}
+
+func (s *Snapshot) anySagaRunning(match func(saga.Record) bool) bool {
+	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
+		r := d.Value
+		return r.Open() && r.State != saga.Waiting && r.PauseReason == "" && match(r)
+	})
+}

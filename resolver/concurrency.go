@@ -1,0 +1,38 @@
+package resolver
+
+import (
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
+
+// sampleLoads returns the requests in flight to each revision of each service, for autoscaling.
+func (r *Resolver) sampleLoads() (loads []*pb.RevisionLoad) {
+	for _, sb := range *r.balancers.Load() {
+		loads = append(loads, sb.sampleLoads()...)
+	}
+	return loads
+}
+
+// sampleLoads returns the requests in flight by revision. A revision that has become idle is listed
+// once more, so that the control plane can tell an idle client from one that is cut off.
+func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
+	sb.mu.Lock()
+	defer sb.mu.Unlock()
+	inFlight := map[string]int64{}
+	for _, revision := range sb.busyRevisions {
+		inFlight[revision] = 0
+	}
+	for _, m := range sb.endpoints {
+		if n := m.inflight.Load(); n > 0 && m.Revision != "" {
+			inFlight[m.Revision] += n
+		}
+	}
+	sb.busyRevisions = sb.busyRevisions[:0]
+	for revision, n := range inFlight {
+		loads = append(loads, &pb.RevisionLoad{Service: sb.service, Revision: revision, MilliConcurrency: uint32(1000 * min(n, outcome.MaxCount))})
+		if n > 0 {
+			sb.busyRevisions = append(sb.busyRevisions, revision)
+		}
+	}
+	return loads
+}
