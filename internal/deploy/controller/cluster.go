@@ -24,7 +24,7 @@ type cluster struct {
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
-	idleFor        func(service string) time.Duration // may be nil
+	demand         demandMeter
 	rollbackWindow time.Duration
 
 	termStart time.Time           // when this replica became the leader
@@ -32,6 +32,7 @@ type cluster struct {
 	kills     killCounters
 	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
 	gatewaySeen atomic.Int64
+	idle        idleClocks
 }
 
 // clusterState returns the current runtime state of the cluster.
@@ -50,6 +51,8 @@ func (c *cluster) clusterState() *service.ClusterState {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.reservations),
+		Demand:             c.demand.measure,
+		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,
 		StrayDuration:      c.timers.strayFor,

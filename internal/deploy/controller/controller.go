@@ -31,8 +31,11 @@ type Config struct {
 	Callers Callers
 	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
-	// IdleFor returns how long a service is known to have had no requests. If nil, no service sleeps.
-	IdleFor func(service string) time.Duration
+	// Requests supplies the demand by which services scale. If nil, they keep their counts.
+	Requests Requests
+	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
+	// block. ok is false if the number is unknown. If nil, pools keep their counts.
+	Backlog func(queue string) (unfinished int, ok bool)
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.
 	MinReady time.Duration
 	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
@@ -94,6 +97,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	cfg.RollbackWindow = cmp.Or(cfg.RollbackWindow, defaultRollbackWindow)
 	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
 	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
+	cfg.Requests = cmp.Or[Requests](cfg.Requests, noRequests{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	if cfg.DigestKey == "" {
@@ -102,11 +106,15 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	if cfg.SetGateways == nil {
 		cfg.SetGateways = func(view.Epoch, []service.Gateway) {}
 	}
-	return &Controller{
+	c := &Controller{
 		cfg: cfg, elector: elector, metrics: newMetrics(cfg.Metrics),
 		ids:          &idGenerator{rand: cfg.Rand, monotonicRand: ulid.Monotonic(cfg.Rand, 0)},
 		restoreAlert: &alertSet{log: cfg.Logger},
 	}
+	if cfg.Metrics != nil {
+		cfg.Metrics.MustRegister(c.newScalingCollector())
+	}
+	return c
 }
 
 // Task returns the leader task that runs the controller.
@@ -156,14 +164,14 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 }
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations, Shortage, UnhealthyReason, IdleFor and ActivatorProblem. It does nothing unless this
-// replica is the leader.
+// Reservations, Shortage, UnhealthyReason, Demand, IdleFor and ActivatorProblem. It does nothing
+// unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
 		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 		w.Reservations, w.Shortage = own.Reservations, own.Shortage
-		w.IdleFor, w.ActivatorProblem = own.IdleFor, own.ActivatorProblem
+		w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
 	}
 }
 

@@ -23,6 +23,7 @@ type executor struct {
 	repair      *repairer
 	housekeeper *housekeeper
 	sleeper     *sleeper
+	resizer     *resizer
 	metrics     *metrics
 }
 
@@ -71,6 +72,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 			handover: handover, metrics: c.metrics,
 		},
 		sleeper:     &sleeper{op: op, starter: starter, metrics: c.metrics},
+		resizer:     &resizer{op: op, starter: starter, stopper: stopper, metrics: c.metrics},
 		housekeeper: &housekeeper{op: op, timers: &t.timers},
 	}
 }

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
@@ -15,6 +16,7 @@ type serviceState struct {
 	revisions    []string // revision labels of the instances; set only if Fairlead does not deploy them
 	errors       errorRate
 	traffic      serviceTraffic
+	lastRequest  time.Time // when a client last reported a request
 }
 
 type serviceMap map[string]*serviceState
@@ -113,4 +115,11 @@ func (ls *leaderState) routeExternalServices() {
 			ls.eval.SetRoute(routetable.Route{Service: name, Splits: []routetable.Split{split}})
 		}
 	}
+}
+
+// LastRequest returns when a client last reported a request to the service. It is zero if none has
+// since this replica became the leader.
+func (e *Engine) LastRequest(service string) (at time.Time) {
+	e.withLeaderState(func(t *leaderState) { at = t.services.get(service).lastRequest })
+	return at
 }

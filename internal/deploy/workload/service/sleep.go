@@ -10,16 +10,17 @@ import (
 
 // Reasons why a service that may scale to zero is asleep or awake.
 const (
-	ReasonAsleep         alert.Reason = "ScaledToZero"
-	ReasonGoingToSleep   alert.Reason = "ScalingToZero"
-	ReasonRequestArrived alert.Reason = "RequestArrived"
-	ReasonNotIdle        alert.Reason = "NotIdle"
-	ReasonChangePending  alert.Reason = "ChangePending"
-	ReasonMinimumRaised  alert.Reason = "MinimumRaised"
-	ReasonScalingDown    alert.Reason = "ScalingDown"
-	ReasonNotLive        alert.Reason = "InstanceNotLive"
-	ReasonNoActivator    alert.Reason = "NoActivator"
-	ReasonStillDormant   alert.Reason = "StillDormant"
+	ReasonAsleep          alert.Reason = "ScaledToZero"
+	ReasonGoingToSleep    alert.Reason = "ScalingToZero"
+	ReasonRequestArrived  alert.Reason = "RequestArrived"
+	ReasonNotIdle         alert.Reason = "NotIdle"
+	ReasonIdlenessUnknown alert.Reason = "ReportsMissing"
+	ReasonChangePending   alert.Reason = "ChangePending"
+	ReasonMinimumRaised   alert.Reason = "MinimumRaised"
+	ReasonScalingDown     alert.Reason = "ScalingDown"
+	ReasonNotLive         alert.Reason = "InstanceNotLive"
+	ReasonNoActivator     alert.Reason = "NoActivator"
+	ReasonStillDormant    alert.Reason = "StillDormant"
 )
 
 // MaySleep reports whether the service's settings let it scale to zero.
@@ -152,7 +153,13 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 			idle = min(idle, list[at].LiveFor)
 		}
 	}
+	var missing []string
+	if idle < p.idleTimeout() && cs.Demand != nil {
+		missing = cs.Demand(s).Missing
+	}
 	switch {
+	case len(missing) > 0:
+		return alert.New(ReasonIdlenessUnknown, "no reports are arriving from {sources}", missing), true
 	case idle < p.idleTimeout():
 		return alert.New(ReasonNotIdle, "it is known to have been idle for {idle} of {idle_timeout}", idle.Truncate(time.Second), p.idleTimeout()), true
 	case most > 1:
