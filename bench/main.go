@@ -34,6 +34,7 @@ var benchmarks = []benchmark{
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"wake", "first request to a service that is scaled to zero", benchWake},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},
