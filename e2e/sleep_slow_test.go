@@ -30,8 +30,9 @@ func TestSleep_CommandsWorkOnASleepingService(t *testing.T) {
 	for _, step := range []struct{ command, revision string }{
 		{"deploy web --env A=b", "web-00002"},
 		{"rollback web", "web-00001"},
-		{"traffic web web-00002=100", "web-00002"},
-		{"restart web", "web-00002"},
+		{"deploy web --env A=c --no-traffic", "web-00001"},
+		{"traffic web web-00003=100", "web-00003"},
+		{"restart web", "web-00003"},
 	} {
 		w.waitAsleep("web")
 		w.must(strings.Fields(step.command)...)
@@ -46,7 +47,7 @@ func TestSleep_CommandsWorkOnASleepingService(t *testing.T) {
 	if err := up.wait(); err != nil {
 		t.Fatal(err)
 	}
-	up = w.up("--min-ready", "200ms")
+	w.up("--min-ready", "200ms")
 	w.waitAsleep("web")
 	var burst sync.WaitGroup
 	for range 200 {
@@ -65,7 +66,10 @@ func TestSleep_CommandsWorkOnASleepingService(t *testing.T) {
 	}
 	w.must("scale", "web", "--min-instances", "0", "--max-instances", "2", "--idle-timeout", "2s")
 	w.waitAsleep("web")
-	w.deleteAndCheckProcesses("web", up)
+	w.must("delete", "web")
+	if code, _, _ := w.get("web", "/"); code != http.StatusNotFound {
+		t.Errorf("the deleted service responded with %d", code)
+	}
 }
 
 func TestSleep_LongRequestsAreNotIdle(t *testing.T) {
@@ -123,7 +127,7 @@ func TestSleep_RestrictedServiceStaysAwake(t *testing.T) {
 	c.setPolicy("web", "allowedCallers: [caller/batch]\n")
 	eventually(t, "the service is awake and says why", func() bool {
 		s := query[pb.GetStatusResponse](c.fixture, "status", "web")
-		return s.GetHealth().GetHealthy() == 1 && slices.ContainsFunc(s.GetAlerts(), func(a *pb.Condition) bool { return a.GetReasonCode() == "NoActivator" })
+		return s.GetHealth().GetHealthy() == 1 && slices.ContainsFunc(s.GetAlerts(), func(a *pb.Condition) bool { return a.GetReason() == "NoActivator" })
 	})
 }
 
@@ -131,7 +135,7 @@ func TestXDS_FirstRequestWakesWithoutControl(t *testing.T) {
 	t.Parallel()
 	f := newSmallCluster(t)
 	c := &xdsCluster{fixture: f.fixture}
-	c.startAgent(porttest.Free(t))
+	c.startAgent(porttest.Free(t), "--token", c.token("agent"))
 	server := xdsProgram(t, "server")
 	deployTagged := func(service string, args ...string) { // 100% to the first revision, and a tag for the second
 		c.deploySleepy(service, args...)

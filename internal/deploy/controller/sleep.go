@@ -147,10 +147,12 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 			return problem("its name is a host name of service {owner}", owner)
 		case termAge-time.Duration(c.gatewaySeen.Load()) >= gatewayGracePeriod:
 			return problem("no gateway is reachable")
-		case len(gateways) > 0 && access.Visibility == routetable.Internal && len(service.GatewayListeners(gateways).Internal) == 0:
+		case len(gateways) == 0 || len(activators(access.Visibility, service.GatewayListeners(gateways))) > 0:
+			return alert.Alert{}, false
+		case access.Visibility == routetable.Internal:
 			return problem("it is cluster-local, and no gateway has an --internal-listen address")
 		}
-		return alert.Alert{}, false
+		return problem("no gateway has an HTTP listener that clients can reach")
 	}
 }
 

@@ -49,6 +49,7 @@ type cluster struct {
 	caller       *gatewaytest.Caller // sends requests through gateways
 	clients      *clients            // pick instances from views
 	points       *crashpoints.PlanInjector
+	traffic      sleepTraffic
 	writes       int
 	restartDelay time.Duration // from a crash until the next controller starts
 	starts       int
@@ -99,8 +100,13 @@ func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o
 		hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}
+	maxQueueWait := time.Second
+	if o.sleeps {
+		maxQueueWait += readyAfter
+		w.gateways.Gateway("g1").SetConnectedHosts("a", "b")
+	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
-		Service: name, MaxQueueWait: time.Second, Exclusive: o.exclusive, DowntimeAllowed: func() bool { return o.unserved },
+		Service: name, MaxQueueWait: maxQueueWait, Exclusive: o.exclusive, DowntimeAllowed: func() bool { return o.unserved },
 		OnViolation: func(desc string) { fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), desc) },
 	})
 	w.clients = newClients(w)
@@ -143,8 +149,8 @@ func (w *cluster) start() {
 	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
-		RollbackWindow: rollbackWindow,
-		Logger:         slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+		RollbackWindow: rollbackWindow, Requests: &w.traffic,
+		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
 	}
 	runEngine := func(context.Context, *leader.Term) {}
 	if w.discovery {

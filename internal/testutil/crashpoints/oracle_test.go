@@ -73,7 +73,12 @@ func (w *cluster) watch(o operation) {
 			if time.Since(started) > 30*time.Second {
 				step = 500 * time.Millisecond
 			}
-			w.caller.Tick(int64(2 * time.Second / step))
+			if o.sleeps {
+				step = 100 * time.Millisecond
+				w.tickSleepTraffic()
+			} else {
+				w.caller.Tick(int64(2 * time.Second / step))
+			}
 			if problem := w.checkInvariants(o); problem != "" && fine {
 				fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), problem)
 				fine = false
@@ -96,7 +101,7 @@ func (w *cluster) checkInvariants(o operation) string {
 	if o.exclusive && len(running) > 1 {
 		return fmt.Sprintf("old and new processes overlap: %v", running)
 	}
-	if o.unserved {
+	if o.unserved || o.sleeps { // the caller checks that requests are answered in time
 		return ""
 	}
 	for _, g := range []string{"g1", "g2"} {
@@ -123,6 +128,8 @@ type expected struct {
 	// failed expects a failed release.
 	failed  bool
 	deleted bool
+	// asleep expects dormant slots instead of live instances.
+	asleep bool
 	// partitioned means that gateway g2 is unreachable, so the revision it routes to keeps running.
 	partitioned bool
 }
@@ -280,16 +287,22 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 // checkProcesses checks that each serving revision has the desired number of instances and slots, and
 // that no others exist.
 func (w *cluster) checkProcesses(f snapshot, e expected) string {
-	live, total := map[string]int{}, 0
+	live, total, want := map[string]int{}, 0, fleet.InstanceLive
+	if e.asleep {
+		want = fleet.InstanceDormant
+	}
+	if problem := w.checkSleep(f, e.asleep); problem != "" {
+		return problem
+	}
 	for _, i := range w.hosts.Running() {
 		total++
-		if i.State == fleet.InstanceLive {
+		if i.State == want {
 			live[f.release(i.Revision)]++
 		}
 	}
 	for r := range e.traffic {
 		if live[r] != e.instances {
-			return fmt.Sprintf("%d instances of %s are live", live[r], r)
+			return fmt.Sprintf("%d instances of %s are %s", live[r], r, want)
 		}
 	}
 	if e.partitioned {

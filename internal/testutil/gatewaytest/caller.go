@@ -101,7 +101,25 @@ func (g *Gateway) dropRequestsLocked() {
 
 // Tick advances the simulation one step: it completes due requests and sends a new one to each
 // running gateway. Every eighth request lasts slowRequestTicks steps; the others last one.
-func (c *Caller) Tick(slowRequestTicks int64) {
+func (c *Caller) Tick(slowRequestTicks int64) { c.tick(true, slowRequestTicks) }
+
+// TickIdle is like [Caller.Tick], but sends no new requests.
+func (c *Caller) TickIdle() { c.tick(false, 0) }
+
+// Queued returns the number of requests that wait at gateways, by request group.
+func (c *Caller) Queued() map[string]int {
+	c.sim.mu.Lock()
+	defer c.sim.mu.Unlock()
+	queued := map[string]int{}
+	for _, r := range c.queuesByGateway {
+		for group, q := range r.queues {
+			queued[group] += q.Waiting()
+		}
+	}
+	return queued
+}
+
+func (c *Caller) tick(send bool, slowRequestTicks int64) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	c.ticks++
@@ -114,7 +132,7 @@ func (c *Caller) Tick(slowRequestTicks int64) {
 		if reason := c.describeOverdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.downtimeAllowed() {
 			c.violationf("%s", reason)
 		}
-		if g.cache.Serving() == nil {
+		if !send || g.cache.Serving() == nil {
 			continue
 		}
 		r.arrivals++

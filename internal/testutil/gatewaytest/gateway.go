@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -211,7 +212,7 @@ func (g *Gateway) validateLocked(r routetable.Route) error {
 func (g *Gateway) reportedStateLocked() routing.GatewayState {
 	s := routing.GatewayState{
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.starts),
-		HostAddress: g.name + ":7000", PublicAddress: g.name + ":8080",
+		HostAddress: g.name + ":7000", PublicAddress: fmt.Sprintf("127.0.0.1:%d", 8000+crc32.ChecksumIEEE([]byte(g.name))%1000),
 		Connected: true, Epoch: g.cache.Epoch(), Rejected: g.cache.NackReasons(), ConnectedHosts: g.hosts,
 		Orphaned: g.cache.Orphaned(),
 	}

@@ -74,7 +74,7 @@ func (h *history) checkEvent(e event.Event) error {
 	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
 		return h.checkSagaEvent(e)
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
-		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired":
+		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired", "ScaledToZero", "WokeUp":
 	// Valid at any time.
 	default:
 		// Discovery alerts have their own reasons and are also valid at any time.

@@ -98,7 +98,6 @@ type simHost struct {
 func NewSim(hosts ...fleet.Host) *Sim {
 	s := &Sim{
 		hosts:        map[string]*simHost{},
-		demand:       map[string]int{},
 		behaviourFor: func(string, service.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {

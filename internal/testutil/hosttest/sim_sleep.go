@@ -7,15 +7,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// AddDemand changes the number of requests that gateways have queued for a request group. Dormant
-// slots of the group wake up while it is positive.
-func (s *Sim) AddDemand(group string, n int) {
+// SetDemand sets the number of requests that gateways have queued, by request group. The sleeping slots
+// of those groups wake up.
+func (s *Sim) SetDemand(queued map[string]int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.demand[group] += n
+	s.demand = queued
 	for _, h := range s.hosts {
 		for _, slot := range h.slots {
-			if slot.assignment.Sleep.Asleep() {
+			if slot.assignment.Sleep.Asleep() && queued[slot.assignment.Group] > 0 {
 				s.reconcileLocked(h, slot)
 				s.changed.Notify()
 			}
