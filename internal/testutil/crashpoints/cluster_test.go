@@ -53,6 +53,7 @@ type cluster struct {
 	restartDelay time.Duration // from a crash until the next controller starts
 	starts       int
 	discovery    bool            // run the discovery engine with the controller
+	pool         bool            // the workload is a worker pool
 	partitioned  bool            // gateway g2 is unreachable
 	misreported  map[string]bool // gateways whose reports have injected faults
 	current      *replica
@@ -95,7 +96,7 @@ type replica struct {
 // newCluster returns a cluster with its first controller started. The caller must close it.
 func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o operation) *cluster {
 	w := &cluster{
-		t: t, store: s, points: points, discovery: o.discovery, log: &syncBuffer{}, closed: make(chan struct{}),
+		t: t, store: s, points: points, discovery: o.discovery, pool: o.pool, log: &syncBuffer{}, closed: make(chan struct{}),
 		hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}

@@ -133,7 +133,7 @@ func (w *cluster) wantStable(p testCase, desc string, e expected) {
 			problem = "the state did not persist: " + problem
 		}
 	}
-	if answered := w.caller.ResponseCounts(); problem == "" && !e.failed && len(answered) < len(e.traffic) {
+	if answered := w.caller.ResponseCounts(); problem == "" && !e.failed && !w.pool && len(answered) < len(e.traffic) {
 		problem = fmt.Sprintf("too few revisions served requests: %v", answered)
 	}
 	if problem == "" {

@@ -18,6 +18,7 @@ type operation struct {
 	// followUp, if set, runs after convergence, for example to abort a failing release.
 	followUp  func(w *cluster)
 	wantFinal expected
+	pool      bool // the workload is a worker pool, which has no routes
 	unserved  bool // the service may become unavailable
 	exclusive bool // two revisions may never run at once
 	discovery bool // run the discovery engine and wait for its verdict on new instances
@@ -102,6 +103,8 @@ func scaleTo(n int) func(w *cluster) {
 func withSharedGroup(d *service.Desired) { d.Template.Group = "workers" }
 
 func withExclusiveHandover(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
+
+func asPool(d *service.Desired) { d.Template.Kind, d.Template.Queue = service.PoolWorkload, "mail" }
 
 func operations() []operation {
 	failed := allTrafficTo("one", 1, 2)
@@ -188,6 +191,23 @@ func operations() []operation {
 		{
 			name: "change of host names", prepare: deployOne,
 			request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.HostNames = []string{"x.example"} }) }, want: allTrafficTo("one", 1, 1),
+		},
+		{name: "pool deploy", pool: true, prepare: deployWith(asPool), request: release, want: allTrafficTo("two", 1, 2)},
+		{
+			name: "pool deploy that is never ready", pool: true, prepare: func(w *cluster) { w.deployFirst(asPool); breakReleaseTwo(w) },
+			request: deployFailing, want: failed, followUp: abort, wantFinal: allTrafficTo("one", 1, 2),
+		},
+		{
+			name: "pool rollback", pool: true, discovery: true, prepare: func(w *cluster) {
+				w.deployFirst(asPool)
+				w.release("two")
+				w.must("the second deploy", w.converge(time.Minute, func() string { return w.checkState(allTrafficTo("two", 1, 2)) }))
+			},
+			request: rollback, want: allTrafficTo("one", 1, 2),
+		},
+		{
+			name: "exclusive pool deploy", pool: true, exclusive: true, request: release, want: allTrafficTo("two", 1, 2),
+			prepare: deployWith(func(d *service.Desired) { asPool(d); withExclusiveHandover(d) }),
 		},
 		{name: "collection", prepare: deployTwo, request: func(*cluster) {}, want: allTrafficTo("two", 1, 2)},
 		{

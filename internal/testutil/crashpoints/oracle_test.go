@@ -73,7 +73,9 @@ func (w *cluster) watch(o operation) {
 			if time.Since(started) > 30*time.Second {
 				step = 500 * time.Millisecond
 			}
-			w.caller.Tick(int64(2 * time.Second / step))
+			if !o.pool {
+				w.caller.Tick(int64(2 * time.Second / step))
+			}
 			if problem := w.checkInvariants(o); problem != "" && fine {
 				fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), problem)
 				fine = false
@@ -96,6 +98,9 @@ func (w *cluster) checkInvariants(o operation) string {
 	if o.exclusive && len(running) > 1 {
 		return fmt.Sprintf("old and new processes overlap: %v", running)
 	}
+	if o.pool {
+		return w.checkPool(o, live)
+	}
 	if o.unserved {
 		return ""
 	}
@@ -109,6 +114,25 @@ func (w *cluster) checkInvariants(o operation) string {
 				return fmt.Sprintf("gateway %s routes to %s, which has no live instance", g, s.Revision)
 			}
 		}
+	}
+	return ""
+}
+
+// checkPool checks that no gateway knows the pool, and that the revision that may lease has a live
+// instance. live is keyed by revision.
+func (w *cluster) checkPool(o operation, live map[string]bool) string {
+	for _, t := range w.gateways.PossibleTables() {
+		if _, ok := t.Route(name); ok {
+			return fmt.Sprintf("route table %s includes the pool", t.Version)
+		}
+	}
+	var c service.Catalog
+	d, err := w.store.Get(context.Background(), store.Key{Kind: service.KindCatalog, Name: name})
+	if err != nil || json.Unmarshal(d.Body, &c) != nil {
+		return "cannot read the catalog"
+	}
+	if active := service.Primary(c.Traffic); !o.exclusive && !live[active] {
+		return active + " alone may lease, but has no live instance"
 	}
 	return ""
 }
@@ -256,6 +280,9 @@ func (w *cluster) checkRecords(f snapshot, e expected) string {
 }
 
 func (w *cluster) checkRoutes(f snapshot, e expected) string {
+	if w.pool {
+		return w.checkLeases(f)
+	}
 	got := map[string]int{}
 	for _, s := range f.routes.Current.Splits {
 		if s.Hold {
@@ -272,6 +299,17 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 		route, _ := w.gateways.Gateway(g).Table().Route(name)
 		if !routetable.SameRouting(route, f.routes.Current) {
 			return fmt.Sprintf("gateway %s has routes %s, want %s", g, service.RouteText(route), service.RouteText(f.routes.Current))
+		}
+	}
+	return ""
+}
+
+// checkLeases checks that exactly the instances of a pool's active revision may lease tasks.
+func (w *cluster) checkLeases(f snapshot) string {
+	for _, i := range w.hosts.Running() {
+		p := fleet.Placement{Host: i.Host, Service: i.Service, Revision: i.Revision, RevisionUID: i.RevisionUID, Slot: i.Slot}
+		if _, mayLease, err := w.current.PoolWorker(p); err != nil || mayLease != f.catalog.Serves(i.Revision) {
+			return fmt.Sprintf("may %s lease: %v, %v", i.Slot, mayLease, err)
 		}
 	}
 	return ""

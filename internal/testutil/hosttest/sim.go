@@ -32,6 +32,8 @@ type Behaviour struct {
 	ExitAfter time.Duration
 	// ExitStatus is reported after a crash. The default is "exit status 1".
 	ExitStatus string
+	// EarlyExits is reported as the number of consecutive processes that failed soon after starting.
+	EarlyExits int
 	// HostError reports each exit as a launch that failed because of the host.
 	HostError bool
 	// NeverListens keeps the instance in the starting state.

@@ -149,6 +149,10 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: slot.restarts,
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
+	p.inst.EarlyExits = p.behaviour.EarlyExits
+	if !a.Template.HasPort() {
+		p.inst.Address, p.inst.Detail = "", ""
+	}
 	if p.behaviour.WrongPort != 0 {
 		p.inst.Detail = fmt.Sprintf("listens on 127.0.0.1:%d, not on its PORT %d", p.behaviour.WrongPort, port)
 	}
