@@ -47,6 +47,7 @@ func Explain(input Input) Report {
 		{"desired", e.describeDesiredState()},
 		{"rollout", e.describeSagas()},
 		{"applied", e.describeCatalog()},
+		{"queue", e.describePoolQueue()},
 		{"scaling", e.Scaling},
 		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
 		{"gateways", e.describeGateways()},
@@ -82,6 +83,9 @@ func newExplainer(input Input) *explainer {
 	w.WarmExpired = func(string) bool { return false }
 	w.StrayDuration = func(string) time.Duration { return 0 }
 	w.ExitsToRecord = func(string, int) int { return 0 }
+	if input.Snapshot.IsPool() {
+		w.Gateways = nil
+	}
 	e := &explainer{Input: input, stored: input.Snapshot, cluster: &w}
 	for _, r := range e.stored.Sagas {
 		if r.Value.Open() {
@@ -122,7 +126,7 @@ func (e *explainer) summary() alert.Alert {
 	case !e.stored.Desired.Exists() && len(e.orphanedRouteAlerts()) > 0:
 		return e.orphanedRouteAlerts()[0]
 	case e.stored.Desired.Value.Deleted:
-		return alert.New("Deleting", "The service is being deleted.")
+		return alert.New("Deleting", "The "+e.stored.Desired.Value.Template.Kind.Noun()+" is being deleted.")
 	case e.stored.Routes.Value.Withheld:
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
 	case e.stored.Routes.Value.Queueing():
@@ -137,6 +141,9 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
+	}
+	if e.stored.IsPool() {
+		return a.Append(" Active revision: {revision} ({healthy}/{desired} healthy).", e.activeRevision(), e.Health.Healthy, e.Health.Desired())
 	}
 	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
 }
