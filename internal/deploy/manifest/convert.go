@@ -37,6 +37,7 @@ type converter struct {
 	container container
 	out       *Service
 	t         *service.Template // part of out
+	scaling   *scalingAnnotations
 }
 
 func convert(r *report, doc serviceDocument) Service {
@@ -50,7 +51,7 @@ func convert(r *report, doc serviceDocument) Service {
 		r.add(Unsupported, podPath+".containers[1]", "sidecars are not supported; deploy each container as its own service")
 		return s
 	}
-	c := converter{report: r, doc: doc, pod: pod, container: pod.Containers[0], out: &s, t: &s.template}
+	c := converter{report: r, doc: doc, pod: pod, container: pod.Containers[0], out: &s, t: &s.template, scaling: &scalingAnnotations{}}
 	c.metadata()
 	c.program()
 	c.port()
@@ -59,6 +60,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.limits()
 	c.probes()
 	c.extensions()
+	c.autoscaling()
 	c.security()
 	c.traffic()
 	c.validate()
@@ -79,6 +81,7 @@ func (c converter) validate() {
 	d.Template.Metadata.Name = c.t.Metadata.Name
 	check("spec.template.metadata.name")
 	d.Instances, d.HostNames, d.Labels, d.Annotations = max(s.Instances, 1), s.HostNames, s.Labels, s.Annotations
+	d.Autoscaling = s.Autoscaling
 	d.Template = s.Template("sha256:" + strings.Repeat("0", 64)) // local files are read later
 	check("")
 }

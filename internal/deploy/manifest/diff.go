@@ -66,10 +66,14 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 	if len(traffic) == 1 && proto.Equal(traffic[0], &fairleadv1.TrafficTarget{Percent: 100}) {
 		traffic = nil // the default: all traffic to the latest revision
 	}
+	scaling := req.GetAutoscaling()
+	if scaling == nil && req.GetInstances() == 0 {
+		scaling = base.GetAutoscaling()
+	}
 	return &fairleadv1.Service{
 		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
-		Instances: cmp.Or(req.GetInstances(), base.GetInstances(), 1), Traffic: traffic,
+		Instances: cmp.Or(req.GetInstances(), base.GetInstances(), 1), Traffic: traffic, Autoscaling: scaling,
 	}
 }
 
@@ -93,8 +97,12 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
+	a := servicepb.AutoscalingFromProto(s.GetAutoscaling())
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
-		{"instances", fmt.Sprint(s.GetInstances())},
+		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
+		{"target concurrency", textIfSet(a.TargetConcurrency)},
+		{"target backlog", textIfSet(a.TargetBacklog)},
+		{"idle timeout", textIfSet(a.IdleTimeout)},
 		{"host names", strings.Join(s.GetHostNames(), " ")},
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
 		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},

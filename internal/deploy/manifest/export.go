@@ -34,6 +34,10 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 		Spec:     exportRevision(t),
 	}
+	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
+		doc.Fairlead.Instances = 0
+		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
+	}
 	for _, target := range s.GetTraffic() {
 		doc.Spec.Traffic = append(doc.Spec.Traffic, trafficTarget{
 			RevisionName: target.GetRevision(), LatestRevision: nilIfZero(target.GetRevision() == ""),

@@ -67,7 +67,7 @@ func drawTemplate(t *rapid.T) service.Template {
 			Volumes:          []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}},
 		}})
 	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
-		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "min-scale": "7"},
+		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "window": "7s"},
 	})
 	out.Env = map[string]string{"A": drawText(t), "b.c": drawText(t)}
 	out.User, out.Group, out.Handover = oneOf(t, "", "0"), oneOf(t, "", "g"), oneOf(t, "", service.HandoverExclusive)
@@ -104,6 +104,8 @@ func TestExport_RoundTrip(t *testing.T) {
 			Annotations: map[string]string{"note": drawText(t)},
 			Traffic:     oneOf(t, nil, []*fairleadv1.TrafficTarget{{Revision: "web-00001", Percent: 100, Tag: "old"}, {}}),
 		}
+		deployed.Autoscaling = servicepb.AutoscalingProto(oneOf(t,
+			service.Autoscaling{}, service.Autoscaling{Max: 5}, service.Autoscaling{Min: 3, Max: 9, TargetConcurrency: 7, IdleTimeout: time.Hour}))
 		checkRoundTrip(t, deployed, deployed)
 		redacted := proto.CloneOf(deployed)
 		redacted.Template.Env["A"] = Redacted

@@ -356,7 +356,7 @@ func (capabilities) foreign() foreignFields { return foreignFields{ignored: "add
 type fairleadSpec struct {
 	Source       string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
 	Artifact     string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	Instances    int           `yaml:"instances" doc:"Overrides min-scale. If both are omitted, the current count is kept."`
+	Instances    int           `yaml:"instances" doc:"A fixed count, which overrides the autoscaling annotations. With neither, the current settings are kept."`
 	HostNames    []string      `yaml:"hostNames" doc:"Host names in addition to NAME.localhost."`
 	Protocol     string        `yaml:"protocol" enum:"http http2 grpc tcp"`
 	User         string        `yaml:"user" doc:"The user that runs the instances."`

@@ -60,11 +60,11 @@ func TestParse_CloudRunService(t *testing.T) {
 	want := &File{Services: []Service{{
 		Name: "shop",
 		Settings: service.Settings{
-			Instances: 2, Traffic: []service.Target{{Percent: 100}},
+			Autoscaling: service.Autoscaling{Min: 2, Max: 100}, Traffic: []service.Target{{Percent: 100}},
 			Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
 		},
 		template: service.Template{
-			Metadata: service.Metadata{Name: "shop-00007-xyz", Annotations: map[string]string{autoscaling + "minScale": "2"}},
+			Metadata: service.Metadata{Name: "shop-00007-xyz"},
 			Container: service.Container{
 				Image: "registry.example.com/shop:7", Args: []string{"serve"}, Port: 8080, PullSecret: "registry",
 				EmptyDirs: []string{"/cache"}, ReadOnlyRoot: true, RunAsNonRoot: true, DropCapabilities: []string{"ALL"},
@@ -88,7 +88,6 @@ func TestParse_CloudRunService(t *testing.T) {
 	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty()); d != "" {
 		t.Error(d)
 	}
-	warnings := []Problem{{Line: 3, Reason: Unauthenticated}, {Line: 16, Reason: Differs}, {Line: 19, Reason: NoEffect}}
 	if d := cmp.Diff(warnings, problems, cmpopts.IgnoreFields(Problem{}, "Path", "Message")); d != "" {
 		t.Error(d)
 	}

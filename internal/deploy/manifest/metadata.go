@@ -4,11 +4,9 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
@@ -45,15 +43,22 @@ var keyRules = []struct {
 	{cloudRun, "base-images sources", refusesExcept("", "Fairlead needs a complete image")},
 	{networking, "http-protocol httpOption", refusesExcept("enabled", "redirects are set for a whole gateway, with --https-redirect")},
 
-	{autoscaling, "min-scale minScale", converter.minScale},
-	{cloudRun, "minScale", converter.minScale},
+	{autoscaling, "min-scale minScale", scales(converter.minScale)},
+	{cloudRun, "minScale", scales(converter.minScale)},
+	{autoscaling, "max-scale maxScale", scales(converter.maxScale)},
+	{cloudRun, "maxScale", scales(converter.maxScale)},
+	{autoscaling, "target", scales(converter.scalingTarget)},
+	{autoscaling, "target-utilization-percentage", scales(converter.targetUtilization)},
+	{autoscaling, "scale-to-zero-pod-retention-period", scales(converter.retentionPeriod)},
+	{autoscaling, "metric", converter.scalingMetric},
+	{autoscaling, "class", converter.scalingClass},
+	{cloudRun, "scalingMode", converter.scalingMode},
 	{cloudRun, "manualInstanceCount", converter.manualScale},
 	{serving, "progress-deadline", converter.progressDeadline},
 
-	{autoscaling, "activation-scale class initial-scale max-scale maxScale metric metric-aggregation-algorithm " +
-		"panic-threshold-percentage panic-window-percentage scale-down-delay target target-burst-capacity " +
-		"scale-to-zero-pod-retention-period target-utilization-percentage window", ignores(": there is no autoscaling")},
-	{cloudRun, "maxScale scalingMode", ignores(": there is no autoscaling")},
+	{autoscaling, "activation-scale initial-scale", ignores(": a revision starts with the instances that its demand needs")},
+	{autoscaling, "metric-aggregation-algorithm panic-threshold-percentage panic-window-percentage scale-down-delay " +
+		"target-burst-capacity window", ignores(": the autoscaler's windows and thresholds are fixed")},
 	{cloudRun, "cloudsql-instances", ignores(": there are no /cloudsql sockets, so connect to the database over TCP")},
 	{cloudRun, "network-interfaces vpc-access-connector vpc-access-egress", ignores(": instances use their host's network")},
 	{cloudRun, "secrets", ignores(": create each secret under its alias")},
@@ -218,38 +223,6 @@ func (c converter) ingressClass(at, value string) bool {
 func (c converter) refuseRestriction(at string) {
 	c.add(Unsupported, at, "appears to be a restriction, which Fairlead cannot enforce; "+
 		"to hide the service, use the label %s: %s", visibilityLabel, clusterLocal)
-}
-
-func (c converter) minScale(at, value string) bool {
-	switch n := c.requireInstances(at, value); {
-	case n < 0:
-	case c.doc.Fairlead.Instances != 0:
-		c.add(NoEffect, at, "has no effect: fairlead.instances overrides it")
-	case n == 0:
-		c.add(NoEffect, at, "has no effect: services do not scale to zero")
-	default:
-		c.add(Differs, at, "there is no autoscaling, so the instance count is fixed at %d", n)
-	}
-	return true
-}
-
-func (c converter) manualScale(at, value string) bool {
-	if c.requireInstances(at, value) == 0 {
-		c.add(Unsupported, at, "a service cannot be disabled; it needs at least one instance")
-	}
-	return true
-}
-
-// requireInstances raises the instance count to the number in value. It returns that number, or -1
-// if it is invalid.
-func (c converter) requireInstances(at, value string) int {
-	n, err := strconv.Atoi(value)
-	if err != nil || n < 0 || n > service.MaxInstances {
-		c.add(Invalid, at, "must be a whole number from 0 to %d", service.MaxInstances)
-		return -1
-	}
-	c.out.Instances = max(c.out.Instances, n)
-	return n
 }
 
 func (c converter) progressDeadline(at, value string) bool {

@@ -16,8 +16,8 @@ import (
 
 const namespaceLabel = "fairlead.dev/namespace"
 
-// Service is the state that a manifest requests. If its Instances or Traffic are unset, the service
-// keeps the current values.
+// Service is the state that a manifest requests. If its Traffic is unset, or both Instances and
+// Autoscaling are, the service keeps the current values.
 type Service struct {
 	Name string
 	service.Settings
@@ -67,6 +67,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
 		Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
 		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
+		Autoscaling: servicepb.AutoscalingProto(s.Autoscaling),
 	}
 	for _, t := range s.Traffic {
 		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{

@@ -1,0 +1,153 @@
+package manifest
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+// scalingAnnotations collects the annotations that set autoscaling. They are not stored as
+// annotations, because `fairlead scale` could then contradict them.
+type scalingAnnotations struct {
+	paths               []string // of those that turn autoscaling on
+	settings            service.Autoscaling
+	target, utilization float64
+	targetPath          string
+	otherMetric         bool // target is not a number of concurrent requests
+	manual              bool // Cloud Run's manual scaling mode
+}
+
+// scales returns a rule for an annotation that turns autoscaling on.
+func scales(apply func(c converter, at, value string)) keyRule {
+	return func(c converter, at, value string) bool {
+		c.scaling.paths = append(c.scaling.paths, at)
+		apply(c, at, value)
+		return false
+	}
+}
+
+// minScale applies a minimum. Cloud Run has one for the service and one for the revision.
+func (c converter) minScale(at, value string) {
+	c.scaling.settings.Min = max(c.scaling.settings.Min, c.instanceCount(at, value))
+}
+
+func (c converter) maxScale(at, value string) {
+	a := &c.scaling.settings
+	switch n := c.instanceCount(at, value); {
+	case n == 0:
+		c.add(Differs, at, "0 does not mean unlimited; the default maximum is %d", service.DefaultMaxInstances)
+	case n > 0:
+		a.Max = min(cmp.Or(a.Max, n), n)
+	}
+}
+
+func (c converter) scalingTarget(at, value string) {
+	c.scaling.target, c.scaling.targetPath = c.positiveNumber(at, value, math.MaxInt32), at
+}
+
+func (c converter) targetUtilization(at, value string) {
+	c.scaling.utilization = c.positiveNumber(at, value, 100)
+}
+
+func (c converter) retentionPeriod(at, value string) {
+	d, err := time.ParseDuration(value)
+	if err != nil || d < 0 {
+		c.add(Invalid, at, "must be %s", describeType(durationType))
+	}
+	c.scaling.settings.IdleTimeout = max(d, time.Second)
+}
+
+func (c converter) scalingMetric(at, value string) bool {
+	if value != "concurrency" {
+		c.scaling.otherMetric = true
+		c.add(NoEffect, at, "has no effect: services scale only by concurrent requests")
+	}
+	return false
+}
+
+func (c converter) scalingClass(at, value string) bool {
+	if value != "kpa.autoscaling.knative.dev" {
+		c.add(NoEffect, at, "has no effect: services scale only by concurrent requests")
+	}
+	return false
+}
+
+func (c converter) scalingMode(at, value string) bool {
+	switch value {
+	case "manual":
+		c.scaling.manual = true
+	case "automatic":
+		c.scaling.paths = append(c.scaling.paths, at)
+	default:
+		c.add(Invalid, at, "must be automatic or manual")
+	}
+	return false
+}
+
+func (c converter) manualScale(at, value string) bool {
+	if c.out.Instances = max(c.instanceCount(at, value), 0); value == "0" {
+		c.add(Unsupported, at, "a service cannot be disabled; it needs at least one instance")
+	}
+	return false
+}
+
+// instanceCount returns the number in value, or -1 if it is invalid.
+func (c converter) instanceCount(at, value string) int {
+	n, err := strconv.Atoi(value)
+	if err != nil || n < 0 || n > service.MaxInstances {
+		c.add(Invalid, at, "must be a whole number from 0 to %d", service.MaxInstances)
+		return -1
+	}
+	return n
+}
+
+func (c converter) positiveNumber(at, value string, limit float64) float64 {
+	n, err := strconv.ParseFloat(value, 64)
+	if err != nil || !(n > 0 && n <= limit) {
+		c.add(Invalid, at, "must be a number above 0 and at most %.0f", limit)
+		return 0
+	}
+	return n
+}
+
+// autoscaling turns the collected annotations into settings. It must run once the instance count and
+// the concurrency limit are known.
+func (c converter) autoscaling() {
+	in := c.scaling
+	if c.out.Instances != 0 || in.manual {
+		for _, at := range in.paths {
+			c.add(NoEffect, at, "has no effect: the instance count is fixed")
+		}
+		return
+	}
+	if len(in.paths) == 0 {
+		return
+	}
+	a := in.settings
+	a.Max = cmp.Or(a.Max, max(service.DefaultMaxInstances, a.Min))
+	if in.otherMetric && in.targetPath != "" {
+		c.add(NoEffect, in.targetPath, "has no effect, because the metric is not concurrency")
+	} else if in.target > 0 || in.utilization > 0 {
+		target := cmp.Or(in.target, float64(c.t.MaxConcurrency())) * cmp.Or(in.utilization, 100) / 100
+		a.TargetConcurrency = max(int(math.Round(target)), 1)
+	}
+	c.out.Autoscaling = a
+}
+
+// withScalingAnnotations returns annotations plus those that express a.
+func withScalingAnnotations(annotations map[string]string, a service.Autoscaling) map[string]string {
+	out := map[string]string{}
+	maps.Copy(out, annotations)
+	out[autoscaling+"min-scale"], out[autoscaling+"max-scale"] = strconv.Itoa(a.Min), strconv.Itoa(a.Max)
+	if a.TargetConcurrency != 0 {
+		out[autoscaling+"target"] = strconv.Itoa(a.TargetConcurrency)
+	}
+	if a.IdleTimeout != 0 {
+		out[autoscaling+"scale-to-zero-pod-retention-period"] = a.IdleTimeout.String()
+	}
+	return out
+}
