@@ -54,6 +54,9 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
+		if d := s.GetDeployment(); pool && d.GetKind() == service.WorkTraffic {
+			d.Kind = "rollback" // the only change of traffic that a pool has
+		}
 		p.printDeployment(s.GetDeployment())
 	}
 	if failed != nil {
