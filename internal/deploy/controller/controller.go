@@ -164,12 +164,14 @@ func (c *Controller) RetryAt(sagaID string) time.Time {
 }
 
 // AssessHosts fills in the fields of w that describe host health and load: Expired, Load,
-// Reservations, Shortage and UnhealthyReason. It does nothing unless this replica is the leader.
+// Reservations, Shortage, UnhealthyReason, Demand, IdleFor and ActivatorProblem. It does nothing
+// unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.ClusterState) {
 	if t := c.currentTerm(); t != nil {
 		own := t.cluster.clusterState()
 		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 		w.Reservations, w.Shortage = own.Reservations, own.Shortage
+		w.Demand, w.IdleFor, w.ActivatorProblem = own.Demand, own.IdleFor, own.ActivatorProblem
 	}
 }
 

@@ -3,6 +3,7 @@ package controller
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -15,12 +16,15 @@ type Requests interface {
 	Concurrency(service string) (reported, unconfirmed map[string]float64)
 	// GatewayReporting reports whether the gateway's figures are current.
 	GatewayReporting(gateway string) bool
+	// LastRequest returns when a request to the service was last reported, or zero if none was.
+	LastRequest(service string) time.Time
 }
 
 // noRequests implements Requests for a cluster in which nothing reports.
 type noRequests struct{}
 
 func (noRequests) Concurrency(string) (_, _ map[string]float64) { return nil, nil }
+func (noRequests) LastRequest(string) time.Time                 { return time.Time{} }
 func (noRequests) GatewayReporting(string) bool                 { return false }
 
 // demandMeter measures the demand for services and worker pools.

@@ -21,6 +21,9 @@ type metrics struct {
 	failedReleases   prometheus.Gauge // services whose rollout failed and will not be retried
 	unreachableHosts prometheus.Gauge
 	crashingPools    prometheus.Gauge
+
+	sleeps, wakeUps  *prometheus.CounterVec
+	sleepingServices prometheus.Gauge
 }
 
 func newMetrics(r *prometheus.Registry) *metrics {
@@ -49,10 +52,15 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 		crashingPools:    gauge("crash_looping_pools", "Worker pools with an instance that keeps exiting."),
+
+		sleeps:           counter("sleeps_total", "Times that an idle service began to scale to zero."),
+		wakeUps:          counter("wakeups_total", "Times that a service stopped being scaled to zero, by reason code.", "reason"),
+		sleepingServices: gauge("sleeping_services", "Services that are scaled to zero."),
 	}
 	if r != nil {
 		r.MustRegister(m.reconcileDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
 		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts, m.crashingPools, m.autoscales)
+		r.MustRegister(m.sleeps, m.wakeUps, m.sleepingServices)
 	}
 	return m
 }
@@ -62,6 +70,7 @@ func (m *metrics) setLeader(isLeader bool) {
 	m.failedReleases.Set(0)
 	m.unreachableHosts.Set(0)
 	m.crashingPools.Set(0)
+	m.sleepingServices.Set(0)
 	if isLeader {
 		m.isLeader.Set(1)
 	}

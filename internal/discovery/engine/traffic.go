@@ -159,6 +159,9 @@ func (ls *leaderState) addLoads(from reporterID, loads []outcome.Load, limit int
 			busySeconds: float64(l.InFlight), // a client reports once per second
 			concurrency: l.Concurrency(),
 		})
+		if requests+l.Concurrency() > 0 {
+			s.lastRequest = time.Now()
+		}
 		accepted = append(accepted, *l)
 	}
 	ls.concurrency.record(from, accepted, time.Now())
