@@ -48,6 +48,7 @@ type cluster struct {
 	gateways     *gatewaytest.Sim
 	caller       *gatewaytest.Caller // sends requests through gateways
 	clients      *clients            // pick instances from views
+	demand       fixedDemand
 	points       *crashpoints.PlanInjector
 	writes       int
 	restartDelay time.Duration // from a crash until the next controller starts
@@ -104,7 +105,7 @@ func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o
 		Service: name, MaxQueueWait: time.Second, Exclusive: o.exclusive, DowntimeAllowed: func() bool { return o.unserved },
 		OnViolation: func(desc string) { fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), desc) },
 	})
-	w.clients = newClients(w)
+	w.clients, w.demand.w = newClients(w), w
 	w.hosts.SetObserver(w.clients)
 	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
 	w.start()
@@ -144,8 +145,8 @@ func (w *cluster) start() {
 	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
-		RollbackWindow: rollbackWindow,
-		Logger:         slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+		RollbackWindow: rollbackWindow, Requests: &w.demand,
+		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
 	}
 	runEngine := func(context.Context, *leader.Term) {}
 	if w.discovery {

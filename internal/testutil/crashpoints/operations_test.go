@@ -112,7 +112,7 @@ func operations() []operation {
 	split := expected{traffic: map[string]int{"one": 90, "two": 10}, instances: 1, revisions: 2}
 	deployWith := func(edit func(d *service.Desired)) func(w *cluster) { return func(w *cluster) { w.deployFirst(edit) } }
 	release := func(w *cluster) { w.release("two") }
-	return []operation{
+	return append([]operation{
 		{name: "deploy", prepare: deployOne, request: release, want: allTrafficTo("two", 1, 2), discovery: true},
 		{name: "deploy on a shared group", prepare: deployWith(withSharedGroup), request: release, want: allTrafficTo("two", 1, 2)},
 		{name: "exclusive deploy", prepare: deployWith(withExclusiveHandover), request: release, want: allTrafficTo("two", 1, 2), exclusive: true, discovery: true},
@@ -219,5 +219,5 @@ func operations() []operation {
 				})
 			}, wantFinal: allTrafficTo("one", 1, 1),
 		},
-	}
+	}, autoscalingOperations()...)
 }

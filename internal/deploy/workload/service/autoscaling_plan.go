@@ -113,7 +113,8 @@ const crashLoopLimit = 3
 
 // GrowthLimit returns the highest count that r may be scaled up to, given the state of its instances.
 func (r Revision) GrowthLimit(cs *ClusterState) int {
-	if crashing := len(r.CrashingSlots(cs)); crashing > 0 && 2*crashing >= len(r.Slots) {
+	crashing := len(filter(r.Slots, func(s Slot) bool { return r.SlotHealth(s, cs, nil) == InstanceCrashing }))
+	if crashing > 0 && 2*crashing >= len(r.Slots) {
 		return crashLoopLimit
 	}
 	return MaxInstances
