@@ -35,6 +35,7 @@ var benchmarks = []benchmark{
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
+	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},

@@ -1,6 +1,6 @@
 // Command backend is a minimal HTTP server that returns the same 200 bytes for every request. It listens
 // on $PORT at $LISTEN_IP, by default 127.0.0.1. It only scans for the end of the headers, so request
-// bodies are not supported.
+// bodies are not supported. $DELAY, such as 100ms, delays each response.
 package main
 
 import (
@@ -16,6 +16,8 @@ import (
 )
 
 var endOfHeaders = []byte("\r\n\r\n")
+
+var delay, _ = time.ParseDuration(os.Getenv("DELAY")) // zero if unset
 
 func main() {
 	l, err := net.Listen("tcp", cmp.Or(os.Getenv("LISTEN_IP"), "127.0.0.1")+":"+os.Getenv("PORT"))
@@ -61,6 +63,7 @@ func serve(c net.Conn, response *atomic.Pointer[[]byte]) {
 				break
 			}
 			have = copy(buf, buf[i+len(endOfHeaders):have])
+			time.Sleep(delay)
 			if _, err := c.Write(*response.Load()); err != nil {
 				return
 			}
