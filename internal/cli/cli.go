@@ -74,6 +74,7 @@ type commands struct {
 
 	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
 	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
+	Queue     queueCmd     `cmd:"" group:"Manage" help:"Publish and inspect the tasks that worker pools run."`
 	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
 	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
@@ -159,7 +160,7 @@ func Run(ctx context.Context, env Env) int {
 	if len(env.Args) == 0 {
 		env.Args = []string{"--help"}
 	}
-	kctx, err := parser.Parse(env.Args)
+	kctx, err := parser.Parse(renamePayloadFlag(env.Args))
 	if exited >= 0 { // --help or --version
 		return exited
 	}

@@ -37,6 +37,7 @@ type client struct {
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
+	queues   fairleadv1connect.QueueAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
@@ -118,6 +119,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
+		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
 		close:                     t.CloseIdleConnections,
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/queuerpc"
 )
 
 // serve starts the API servers and joins the leader election.
@@ -63,6 +64,9 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.views.Register(c.grpc)
 	c.ingest.Register(c.grpc)
 	fairleadv1.RegisterACMEStorageServiceServer(c.grpc, acmestore.New(c.store, c.keyring))
+	fairleadv1.RegisterQueueWorkerServiceServer(c.grpc, &queuerpc.Server{
+		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
+	})
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
 	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
 	handler := c.leaderProxy.Wrap(c.api.Handler())

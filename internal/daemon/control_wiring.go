@@ -125,9 +125,9 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
-		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
+		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery, Queues: c.queues},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),

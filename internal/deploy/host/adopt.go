@@ -88,7 +88,11 @@ func (sv *supervisor) adoptExited(f foundInstance) (err error) {
 	if !ranSinceBoot || s == nil {
 		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
 		sv.mu.Unlock()
-		sv.removeInstanceFiles(sv.launcher.newInstance(r))
+		inst := sv.launcher.newInstance(r)
+		inst.adopted = true
+		sv.launcher.queues.Add(inst.queueCaller())
+		sv.launcher.queues.Exited(r.ID, s == nil, "the worker exited while its host was down")
+		sv.removeInstanceFiles(inst)
 		return nil
 	}
 	inst := sv.addAdoptedLocked(s, f)
@@ -103,6 +107,7 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst.proc, inst.adopted = f.proc, true
 	inst.wasLive = f.rec.Announced
 	sv.renewTokenLocked(inst, s.rec.Assignment)
+	sv.launcher.queues.Add(inst.queueCaller())
 	sv.instances[f.rec.ID] = inst
 	s.instances = append(s.instances, inst)
 	if s.wantsLocked(f.rec.Assignment) {

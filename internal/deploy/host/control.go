@@ -230,6 +230,14 @@ func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelec
 	return resp.GetValues(), errcode.FromGRPC(err)
 }
 
+// queueClient returns a client of the leader's queues, or nil between sessions.
+func (c *controlClient) queueClient() pb.QueueWorkerServiceClient {
+	if conn := c.leaderConn.Load(); conn != nil {
+		return pb.NewQueueWorkerServiceClient(conn)
+	}
+	return nil
+}
+
 // pullCredentials returns the Docker config.json file in the latest version of a pull secret.
 func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byte, error) {
 	values, err := c.fetchSecret(ctx, service.SecretSelector{Name: name})

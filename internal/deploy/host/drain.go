@@ -19,6 +19,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	if inst.hasPort() {
 		sv.credits.Withdraw(inst.rec.ID, drain)
 	}
+	sv.launcher.queues.Drain(inst.rec.ID)
 	sv.pending.markChangedLocked(inst)
 }
 

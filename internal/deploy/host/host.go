@@ -16,12 +16,13 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/instanceapi"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
@@ -122,7 +123,10 @@ func (h *Host) assemble(cfg Config) error {
 	if l.containers, err = h.newContainerDriver(); err != nil {
 		return err
 	}
-	l.selfReports, err = selfreport.Open(h.dir, sv, cfg.Metrics) // last, because it opens a listener
+	if l.queues, err = queueproxy.Open(h.ctx, h.dir, h.control.queueClient); err != nil {
+		return err
+	}
+	l.instanceAPI, err = instanceapi.Open(h.dir, sv, l.queues, cfg.Metrics) // last, because it opens a listener
 	return err
 }
 
@@ -138,7 +142,8 @@ func (h *Host) Connected() bool { return h.control.connected() }
 func (h *Host) Run(ctx context.Context) error {
 	defer h.dir.Close()
 	defer h.launcher.userDir.RemoveIfEmpty()
-	defer h.launcher.selfReports.Close()
+	defer h.launcher.instanceAPI.Close()
+	defer h.launcher.queues.Wait()
 	defer h.credits.Wait()
 	defer h.supervisor.workers.Wait()
 	defer h.workers.Wait()
@@ -149,7 +154,7 @@ func (h *Host) Run(ctx context.Context) error {
 	h.credits.Start()
 	h.supervisor.startSupervising()
 	h.workers.Go(h.control.run)
-	h.workers.Go(func() { h.launcher.selfReports.Serve(h.ctx) })
+	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
 	h.startMaintenance()
 	<-ctx.Done()
 	if !h.cfg.KeepInstances {
@@ -167,7 +172,7 @@ func (h *Host) Run(ctx context.Context) error {
 // have exited. Disconnected peers are notified when the host next starts.
 func (h *Host) awaitExitsReported() {
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
-		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported()) {
+		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported() && h.launcher.queues.Delivered()) {
 			return
 		}
 	}

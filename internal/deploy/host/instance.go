@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -113,6 +114,8 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
+	planned := inst.stopping && inst.exitReason == ""
+	sv.launcher.queues.Exited(inst.rec.ID, planned, "the worker exited: "+inst.redactor.Redact(inst.detail))
 	close(inst.done)
 	sv.pending.markChangedLocked(inst)
 	if s := sv.slots[inst.slotID()]; s != nil {
@@ -169,6 +172,11 @@ func (sv *supervisor) renewTokenLocked(inst *instance, a service.Assignment) {
 		inst.renewedToken.Store(&a.Token)
 		sv.pending.markChangedLocked(inst)
 	}
+}
+
+func (inst *instance) queueCaller() queueproxy.Instance {
+	a := &inst.rec.Assignment
+	return queueproxy.Instance{ID: inst.rec.ID, Workload: a.Service, Queue: a.Template.Queue, Token: inst.assignmentToken, Adopted: inst.adopted}
 }
 
 func (inst *instance) instanceLog() logs.InstanceLog {

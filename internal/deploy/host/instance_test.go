@@ -24,7 +24,7 @@ func TestInstanceRecord_LastsExactlyUntilCleanupSucceeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer h.dir.Close()
-	defer h.launcher.selfReports.Close()
+	defer h.launcher.instanceAPI.Close()
 	defer h.cancel()
 	inst := h.launcher.newInstance(instanceRecord{ID: "one"})
 	record := h.dir.Path(instanceFile(inst.rec.ID))

@@ -17,10 +17,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/instanceapi"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
-	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/users"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -52,7 +53,8 @@ type launcher struct {
 	artifacts   *artifactCache
 	secrets     *secrets.Cache
 	certs       *certs.Manager
-	selfReports *selfreport.Server
+	instanceAPI *instanceapi.Server
+	queues      *queueproxy.Proxy
 	relays      *relayList
 }
 
@@ -150,7 +152,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if err := l.sandbox.createCgroup(inst.rec); err != nil {
 		return err
 	}
+	l.queues.Add(inst.queueCaller())
 	if inst.proc, err = l.driverFor(spec.Template).Start(ctx, spec); err != nil {
+		l.queues.Exited(inst.rec.ID, false, "the worker did not start")
 		return err
 	}
 	inst.rec.Pid = inst.proc.PID()
@@ -189,9 +193,7 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	if servers := l.relays.viewServers(r.ID); len(servers) > 0 {
 		env[envServers] = strings.Join(servers, ",")
 	}
-	if url := l.selfReports.URL(); url != "" {
-		env[selfreport.EnvURL], env[selfreport.EnvToken] = url, l.selfReports.Token(r.ID)
-	}
+	l.instanceAPI.SetEnv(env, r.ID, a.Template.Queue)
 	return env
 }
 

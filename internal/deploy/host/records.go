@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
@@ -35,7 +36,7 @@ const (
 )
 
 func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
-	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts, dirSecrets)
+	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirShims, dirWork, dirArtifacts, dirSecrets, queueproxy.Dir)
 }
 
 // slotRecord is the state of a slot that is saved to disk.

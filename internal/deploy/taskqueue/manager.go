@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -18,6 +17,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -147,9 +148,6 @@ func (m *Manager) change(ctx context.Context, ref Ref, apply func(*state, time.T
 	return err
 }
 
-// newToken returns 60 random bits as text.
-func newToken() string { return strings.ToLower(rand.Text()[:12]) }
-
 // Ensure creates the queue unless it exists, and returns it.
 func (m *Manager) Ensure(ctx context.Context, spec Spec) (Info, error) {
 	return m.create(ctx, spec, true)
@@ -203,6 +201,30 @@ func (m *Manager) Delete(ctx context.Context, ref Ref) error {
 		return struct{}{}, nil
 	})
 	return err
+}
+
+// DeleteIfEmpty deletes an existing queue that has no unfinished or failed tasks.
+func (m *Manager) DeleteIfEmpty(ctx context.Context, ref Ref) error {
+	_, err := query(ctx, m, ref, func(s *state, _ time.Time) (struct{}, error) {
+		if n := s.fresh + len(s.tasks); n > 0 {
+			return struct{}{}, reject(errcode.Conflict, ReasonQueueNotEmpty, "to delete the tasks too, add --force", "queue %s is not empty: its unfinished and failed tasks number %d", s.name, n)
+		}
+		s.drop()
+		return struct{}{}, nil
+	})
+	return err
+}
+
+// Alerts reports the users' queues that have failed tasks, and all corrupt queues.
+func (m *Manager) Alerts() (out alert.List) {
+	for _, q := range m.snapshot() {
+		if errcode.HasReason(q.Err, ReasonQueueCorrupt) {
+			out.Add(ReasonQueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead queue delete {queue} --force`.", q.Name, q.Err)
+		} else if q.Failed > 0 && q.Spec.Job == "" {
+			out.Add(ReasonTasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). Run `fairlead queue tasks {queue} --state failed`.", q.Name, q.Failed)
+		}
+	}
+	return out
 }
 
 // List returns all queues as last committed, in order of name. It does not wait for any of them.
@@ -273,8 +295,8 @@ func (m *Manager) Publish(ctx context.Context, ref Ref, b Batch) (Receipt, error
 
 // compactPayloads validates payloads and returns compact copies of them.
 func compactPayloads(payloads []json.RawMessage) ([]json.RawMessage, error) {
-	if len(payloads) == 0 || len(payloads) > MaxBatchTasks {
-		return nil, errcode.New(errcode.Invalid, "", "a batch must have between 1 and %d tasks, got %d", MaxBatchTasks, len(payloads))
+	if len(payloads) == 0 || len(payloads) > tasklimit.BatchTasks {
+		return nil, errcode.New(errcode.Invalid, "", "a batch must have between 1 and %d tasks, got %d", tasklimit.BatchTasks, len(payloads))
 	}
 	compact, total := make([]json.RawMessage, len(payloads)), 0
 	for i, p := range payloads {
@@ -284,11 +306,11 @@ func compactPayloads(payloads []json.RawMessage) ([]json.RawMessage, error) {
 		case err != nil:
 		case !utf8.Valid(p):
 			err = errors.New("invalid UTF-8")
-		case buf.Len() > MaxPayloadBytes:
+		case buf.Len() > tasklimit.PayloadBytes:
 			return nil, reject(errcode.Invalid, ReasonPayloadTooLarge, "store the data elsewhere and publish a reference to it",
-				"payload %d has %d bytes; the limit is %d", i+1, buf.Len(), MaxPayloadBytes)
-		case total > MaxBatchBytes:
-			return nil, reject(errcode.Invalid, ReasonPayloadTooLarge, "publish smaller batches", "the batch has more than %d bytes", MaxBatchBytes)
+				"payload %d has %d bytes; the limit is %d", i+1, buf.Len(), tasklimit.PayloadBytes)
+		case total > tasklimit.BatchBytes:
+			return nil, reject(errcode.Invalid, ReasonPayloadTooLarge, "publish smaller batches", "the batch has more than %d bytes", tasklimit.BatchBytes)
 		case len(p) > 10_000 && !json.Valid(slices.Concat([]byte("[[[["), p, []byte("]]]]"))):
 			// The records and responses that contain the payload must stay within the decoder's limit.
 			err = errors.New("nested too deeply")
@@ -325,52 +347,58 @@ func (m *Manager) Withdraw(ctx context.Context, ref Ref, run string, from int64)
 
 // Lease hands out tasks in order, due retries first. It returns none if req.Wait passes first.
 func (m *Manager) Lease(ctx context.Context, ref Ref, req LeaseRequest) ([]Task, error) {
-	if req.Holder == "" || req.Max < 0 || req.Max > MaxBatchTasks {
-		return nil, errcode.New(errcode.Invalid, "", "a lease needs a holder and between 1 and %d tasks, got %d", MaxBatchTasks, req.Max)
+	req.Max = cmp.Or(req.Max, 1)
+	tasks, _, err := m.SettleAndLease(ctx, ref, nil, req)
+	return tasks, err
+}
+
+// SettleAndLease applies each of req.Holder's settlements independently, and in the same commit leases
+// up to req.Max tasks, which may be zero. rejected has an error or nil for each settlement. It waits for
+// tasks only if none was rejected.
+func (m *Manager) SettleAndLease(ctx context.Context, ref Ref, batch []Settlement, req LeaseRequest) (tasks []Task, rejected []error, err error) {
+	if req.Holder == "" || req.Max < 0 || req.Max > tasklimit.BatchTasks {
+		return nil, nil, errcode.New(errcode.Invalid, "", "a request needs a holder and can lease at most %d tasks, got %d", tasklimit.BatchTasks, req.Max)
 	}
 	if err := checkLeaseDuration(req.Duration); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	type attempt struct {
+	type round struct {
 		tasks     []Task
-		available <-chan struct{} // nil if the request is not allowed
+		rejected  []error
+		available <-chan struct{} // nil if the request may not lease
 	}
-	for deadline := time.Now().Add(req.Wait); ; {
-		a, err := call(ctx, m, ref.Name, func(c *committer, s *state, now time.Time) (attempt, error) {
-			if err := s.check(ref); err != nil || req.Allowed != nil && !req.Allowed() {
-				return attempt{}, err
+	for deadline := time.Now().Add(req.Wait); ; batch = nil {
+		r, err := call(ctx, m, ref.Name, func(c *committer, s *state, now time.Time) (r round, err error) {
+			if err := s.check(ref); err != nil {
+				return r, err
 			}
-			return attempt{s.lease(req, newToken(), now), c.available.Wait()}, nil
+			for _, x := range batch {
+				r.rejected = append(r.rejected, s.settle(req.Holder, x, now))
+			}
+			if req.Max > 0 && (req.Allowed == nil || req.Allowed()) {
+				r.tasks, r.available = s.lease(req, newToken(), now), c.available.Wait()
+			}
+			return r, nil
 		})
+		rejected = append(rejected, r.rejected...)
 		wait := time.Until(deadline)
-		if err != nil || len(a.tasks) > 0 || wait <= 0 {
-			return a.tasks, err
+		if err != nil || len(r.tasks) > 0 || wait <= 0 || req.Max == 0 || cmp.Or(rejected...) != nil {
+			return r.tasks, rejected, err
 		}
-		if a.available == nil {
+		if r.available == nil {
 			wait = min(wait, allowedPollInterval)
 		}
 		select {
-		case <-a.available:
+		case <-r.available:
 		case <-time.After(wait):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, nil, ctx.Err()
 		}
 	}
 }
 
-// Settle applies each settlement independently, in one commit. rejected has an error or nil for each.
-func (m *Manager) Settle(ctx context.Context, ref Ref, holder string, batch []Settlement) (rejected []error, err error) {
-	return query(ctx, m, ref, func(s *state, now time.Time) ([]error, error) {
-		rejected := make([]error, len(batch))
-		for i, x := range batch {
-			rejected[i] = s.settle(holder, x, now)
-		}
-		return rejected, nil
-	})
-}
-
 func (m *Manager) settleOne(ctx context.Context, ref Ref, holder string, x Settlement) error {
-	rejected, err := m.Settle(ctx, ref, holder, []Settlement{x})
+	_, rejected, err := m.SettleAndLease(ctx, ref, []Settlement{x}, LeaseRequest{Holder: holder})
 	if err != nil {
 		return err
 	}
@@ -400,7 +428,7 @@ func (m *Manager) Tasks(ctx context.Context, ref Ref, filter TaskState, from int
 		more  bool
 	}
 	p, err := query(ctx, m, ref, func(s *state, _ time.Time) (p page, err error) {
-		p.tasks, p.more = s.list(filter, from, max(1, min(limit, MaxBatchTasks)))
+		p.tasks, p.more = s.list(filter, from, max(1, min(limit, tasklimit.BatchTasks)))
 		return p, nil
 	})
 	return p.tasks, p.more, err

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -244,7 +245,7 @@ func (s *state) advance(now time.Time) {
 
 // lease takes tasks for req. nonce must be unique to the call.
 func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
-	limit, duration := max(req.Max, 1), cmp.Or(req.Duration, s.head.Spec.LeaseDuration)
+	limit, duration := req.Max, cmp.Or(req.Duration, s.head.Spec.LeaseDuration)
 	if req.Pinned {
 		for _, t := range s.held[req.Holder] {
 			return []Task{s.describe(t)}
@@ -252,7 +253,7 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 		limit, duration = 1, 0
 	}
 	var leased []Task
-	for size := 0; len(leased) < limit && s.available() > 0 && size <= MaxBatchBytes-MaxPayloadBytes; {
+	for size := 0; len(leased) < limit && s.available() > 0 && size <= tasklimit.BatchBytes-tasklimit.PayloadBytes; {
 		var t *task
 		if len(s.due) > 0 {
 			t = s.due[0]
@@ -291,13 +292,11 @@ func (s *state) describe(t *task) Task {
 
 // leased returns the task for which lease is holder's current lease.
 func (s *state) leased(holder, lease string) (*task, error) {
-	queue, rest, _ := strings.Cut(lease, ".")
-	number, nonce, _ := strings.Cut(rest, ".")
-	id, err := strconv.ParseInt(number, 10, 64)
+	queue, id, nonce, err := parseLease(lease)
 	t := s.tasks[id]
 	switch {
-	case err != nil || nonce == "":
-		return nil, reject(errcode.Invalid, ReasonInvalidLease, "pass the lease exactly as it was received", "%.80q is not a lease", lease)
+	case err != nil:
+		return nil, err
 	case queue != s.head.ID:
 		return nil, reject(errcode.Forbidden, ReasonForeignLease, "", "the lease was not issued by queue %s", s.name)
 	case t == nil || t.Nonce != nonce:
@@ -341,7 +340,7 @@ func (s *state) settle(holder string, x Settlement, now time.Time) error {
 // fail ends t's lease and counts the attempt.
 func (s *state) fail(t *task, message string, now time.Time) {
 	s.unlink(t)
-	t.LastError = strings.ToValidUTF8(strings.Clone(message[:min(len(message), maxErrorBytes)]), "")
+	t.LastError = strings.ToValidUTF8(strings.Clone(message[:min(len(message), tasklimit.ErrorBytes)]), "")
 	if t.Attempts >= cmp.Or(t.segment.MaxAttempts, s.head.Spec.MaxAttempts) {
 		t.State = TaskFailed
 	} else {
@@ -468,7 +467,7 @@ func (s *state) list(state TaskState, from int64, limit int) (tasks []Task, more
 		}
 		for _, t := range candidates {
 			d := s.describe(t)
-			if size += len(d.Data); len(tasks) == limit || size > MaxBatchBytes {
+			if size += len(d.Data); len(tasks) == limit || size > tasklimit.BatchBytes {
 				return tasks, true
 			}
 			tasks = append(tasks, d)

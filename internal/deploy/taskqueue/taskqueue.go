@@ -7,7 +7,9 @@ package taskqueue
 
 import (
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
+	"strconv"
 	"strings"
 	"time"
 
@@ -28,14 +30,18 @@ const (
 	ReasonInvalidLease    = "InvalidLease"
 	ReasonForeignLease    = "ForeignLease" // the lease belongs to another queue or worker
 	ReasonTaskNotFailed   = "TaskNotFailed"
+	ReasonQueueNotEmpty   = "QueueNotEmpty"
+	ReasonPublisherDenied = "PublisherDenied"
+	ReasonWrongQueue      = "WrongQueue"
 	ReasonJobQueue        = "JobQueue"
 )
 
+// ReasonTasksExhausted is the reason of the alert for a queue that has failed tasks.
+const ReasonTasksExhausted = "TasksExhausted"
+
 // Limits and defaults.
 const (
-	MaxPayloadBytes  = 256 << 10
-	MaxBatchTasks    = 1000    // in one publish, lease or settlement
-	MaxBatchBytes    = 2 << 20 // of payloads in one publish, lease or listing
+	MaxWait          = time.Minute // for a worker's long poll
 	MaxLeaseDuration = 12 * time.Hour
 
 	DefaultMaxAttempts   = 5
@@ -46,11 +52,10 @@ const (
 	// An idempotency key is remembered for keyRetention, unless maxKeys newer ones displace it.
 	keyRetention = 24 * time.Hour
 	maxKeys      = 10_000
-	maxKeyBytes  = 128
+	maxKeyBytes  = 160
 
-	maxErrorBytes = 1024
-	firstBackoff  = time.Second
-	maxBackoff    = 5 * time.Minute
+	firstBackoff = time.Second
+	maxBackoff   = 5 * time.Minute
 )
 
 // Ref names a queue. If ID is set, the queue must exist and have that ID, or the error is Forbidden
@@ -110,6 +115,35 @@ func CheckUserQueue(name string) error {
 		return reject(errcode.Forbidden, ReasonJobQueue, "use `fairlead job` to run, cancel or delete the job", "queue %s is managed by a job", name)
 	}
 	return nil
+}
+
+// WrongQueueError is the error for a workload that tries to work on a queue other than its own.
+func WrongQueueError(workload, queue string) error {
+	return reject(errcode.Forbidden, ReasonWrongQueue, "deploy a worker pool with `fairlead pool deploy NAME --queue "+queue+"`",
+		"%s is not a worker pool of queue %s", workload, queue)
+}
+
+// CheckLease returns an error unless lease has the form of a lease token.
+func CheckLease(lease string) error {
+	_, _, _, err := parseLease(lease)
+	return err
+}
+
+func parseLease(lease string) (queueID string, task int64, nonce string, err error) {
+	queueID, rest, _ := strings.Cut(lease, ".")
+	number, nonce, _ := strings.Cut(rest, ".")
+	task, err = strconv.ParseInt(number, 10, 64)
+	if err != nil || len(lease) > 64 || !isToken(queueID) || !isToken(nonce) {
+		err = reject(errcode.Invalid, ReasonInvalidLease, "pass the lease exactly as it was received", "%.80q is not a lease", lease)
+	}
+	return queueID, task, nonce, err
+}
+
+// newToken returns 60 random bits as text.
+func newToken() string { return strings.ToLower(rand.Text()[:12]) }
+
+func isToken(s string) bool {
+	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') })
 }
 
 func reject(code errcode.Code, reason, hint, format string, args ...any) error {
@@ -218,9 +252,6 @@ type Batch struct {
 	// Publisher is the publishing workload, or empty for an operator.
 	Publisher string
 }
-
-// ReasonPublisherDenied means that the queue's Publishers do not include the caller.
-const ReasonPublisherDenied = "PublisherDenied"
 
 // Receipt identifies published tasks, whose IDs are consecutive.
 type Receipt struct {

@@ -69,6 +69,9 @@ var checkedByHandler = map[string]bool{
 	"DeployRequest.annotations": true,
 	"Subscription.service":      true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":     true,
+
+	"PublishTasksRequest.payloads": true,
+	"EnqueueRequest.payloads":      true,
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

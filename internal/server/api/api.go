@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -71,6 +72,7 @@ type Config struct {
 	Store     store.Store
 	Bucket    bucket.Bucket
 	Secrets   *secret.Store
+	Queues    *taskqueue.Manager
 	Hosts     state.HostLister
 	Gateways  state.GatewayLister
 	Logs      Logs
@@ -168,6 +170,7 @@ type API struct {
 
 	services  *serviceAPI
 	secrets   *secretAPI
+	queues    *queueAPI
 	exposures *exposureAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
@@ -211,6 +214,7 @@ func New(c Config) *API {
 		views: c.Views, health: health, access: access,
 	}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
+	a.queues = &queueAPI{queues: c.Queues, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,
@@ -238,6 +242,7 @@ func (a *API) Handler() http.Handler {
 	}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
+	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))

@@ -4,6 +4,7 @@ package status
 import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -18,6 +19,7 @@ type Reader struct {
 	*controller.Controller
 	Store         store.Store
 	Discovery     *engine.Engine
+	Queues        *taskqueue.Manager
 	GatewayStates func() []routing.GatewayState
 }
 
@@ -30,6 +32,7 @@ func (r Reader) ServiceAlerts(name string) []alert.Alert {
 func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
+	out = append(out, r.Queues.Alerts()...)
 	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !r.Leading() {

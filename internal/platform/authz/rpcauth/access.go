@@ -59,12 +59,12 @@ const (
 
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
-	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
+	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
 	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
-		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
+		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", "fairlead.v1.QueueWorkerService/*", procIssueService, procRenew}},
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
 		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},

@@ -1,6 +1,6 @@
-// Package selfreport serves the loopback HTTP API through which an instance reports its own
-// readiness and the health of its dependencies.
-package selfreport
+// Package instanceapi serves a host's loopback HTTP API, through which an instance reports its own
+// health and uses task queues.
+package instanceapi
 
 import (
 	"context"
@@ -23,6 +23,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
@@ -47,6 +48,7 @@ const (
 	// maxDiscardSize limits how many bytes of an oversized body are read before responding.
 	maxDiscardSize = 16 << 20
 	requestTimeout = 10 * time.Second
+	idleTimeout    = time.Hour // a worker may keep its connection while it runs a task
 )
 
 // Reasons for rejecting a self-report, used as metric label values.
@@ -56,11 +58,12 @@ const (
 	reasonOutOfRange    = "out-of-range"      // the report is malformed or invalid
 )
 
-// Server accepts self-reports on a loopback port. Each instance authenticates with a token from its
-// environment and can report only on itself. The port and signing key are persisted, because
+// Server serves the API on a loopback port. Each instance authenticates with a token from its
+// environment and can act only as itself. The port and signing key are persisted, because
 // instances can outlive the host process.
 type Server struct {
 	instances  Instances
+	queues     *queueproxy.Proxy
 	log        *slog.Logger
 	ln         net.Listener // nil if listening failed
 	signingKey []byte
@@ -74,9 +77,9 @@ type persistedState struct {
 }
 
 // Open listens on the previously used port. If that is unavailable it picks another, and instances
-// that are already running can no longer send self-reports.
-func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) (*Server, error) {
-	w := &Server{instances: instances, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
+// that are already running can no longer reach the API.
+func Open(dir *statedir.Dir, instances Instances, queues *queueproxy.Proxy, metrics *prometheus.Registry) (*Server, error) {
+	w := &Server{instances: instances, queues: queues, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "fairlead_host_discarded_self_reports_total", Help: "Health reports from instances that were rejected as invalid or unauthorized, by reason.",
 	}, []string{"reason"})}
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
@@ -117,11 +120,11 @@ func (sv *Server) registerMetric(r *prometheus.Registry) error {
 func (sv *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
 	sv.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
 	if err != nil && stored.Port != 0 {
-		sv.log.Warn("cannot reuse the self-report API's port; running instances cannot self-report until restarted", "error", err)
+		sv.log.Warn("cannot reuse the instance API's port; running instances cannot reach it until restarted", "error", err)
 		sv.ln, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil { // instances can run without the API
-		sv.log.Error("cannot start the self-report API", "error", err)
+		sv.log.Error("cannot start the instance API", "error", err)
 		return nil
 	}
 	current := persistedState{Port: sv.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(sv.signingKey)}
@@ -129,17 +132,22 @@ func (sv *Server) listen(dir *statedir.Dir, stored persistedState) (err error) {
 		return nil
 	}
 	if err := dir.WriteWithBackup(stateFileName, current); err != nil {
-		return errors.Join(fmt.Errorf("cannot save the self-report API's port and key: %w", err), sv.ln.Close())
+		return errors.Join(fmt.Errorf("cannot save the instance API's port and key: %w", err), sv.ln.Close())
 	}
 	return nil
 }
 
-// URL returns the API's URL, or "" if the server is not listening.
-func (sv *Server) URL() string {
+// SetEnv adds the variables with which an instance calls the API, unless the server is not listening.
+// queue is the queue of the instance's pool, if any.
+func (sv *Server) SetEnv(env map[string]string, id, queue string) {
 	if sv.ln == nil {
-		return ""
+		return
 	}
-	return "http://" + sv.ln.Addr().String() + apiPath
+	base := "http://" + sv.ln.Addr().String()
+	env[EnvURL], env[EnvToken], env[queueproxy.EnvQueuesURL] = base+apiPath, sv.Token(id), base+queueproxy.Path
+	if queue != "" {
+		env[queueproxy.EnvQueue], env[queueproxy.EnvQueueURL] = queue, base+queueproxy.Path+"/"+queue
+	}
 }
 
 // Token returns an instance's bearer token: its ID and an HMAC of the ID.
@@ -162,16 +170,17 @@ func (sv *Server) Serve(ctx context.Context) {
 		return
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("PUT "+apiPath, sv.handlePut)
-	mux.HandleFunc("GET "+apiPath, sv.handleGet)
+	mux.Handle("PUT "+apiPath, http.TimeoutHandler(http.HandlerFunc(sv.handlePut), requestTimeout, ""))
+	mux.Handle("GET "+apiPath, http.TimeoutHandler(http.HandlerFunc(sv.handleGet), requestTimeout, ""))
+	mux.HandleFunc(queueproxy.Path+"/", func(rw http.ResponseWriter, r *http.Request) { sv.queues.Serve(rw, r, sv.caller(r)) })
 	srv := &http.Server{
-		Handler: http.TimeoutHandler(mux, requestTimeout, ""), ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, MaxHeaderBytes: 16 << 10,
+		Handler: mux, ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, IdleTimeout: idleTimeout, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(sv.log.Handler(), slog.LevelDebug),
 	}
 	stop := context.AfterFunc(ctx, func() { _ = srv.Close() })
 	defer stop()
 	if err := srv.Serve(sv.ln); err != nil && !errors.Is(err, http.ErrServerClosed) {
-		sv.log.Error("self-report API stopped unexpectedly", "error", err)
+		sv.log.Error("instance API stopped unexpectedly", "error", err)
 	}
 }
 
@@ -254,11 +263,19 @@ func (sv *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// authenticate returns the instance ID in the request's token, or responds with 401.
-func (sv *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
+// caller returns the instance ID in the request's token, or "" if the token is missing or invalid.
+func (sv *Server) caller(r *http.Request) string {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-	id, _, _ = strings.Cut(token, ".")
+	id, _, _ := strings.Cut(token, ".")
 	if !bearer || !hmac.Equal([]byte(token), []byte(sv.Token(id))) {
+		return ""
+	}
+	return id
+}
+
+// authenticate returns the calling instance's ID, or responds with 401.
+func (sv *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
+	if id = sv.caller(r); id == "" {
 		sv.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "missing or invalid token; send the header Authorization: Bearer $"+EnvToken)
 		return "", false
 	}

@@ -1,0 +1,368 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/model/tasklimit"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type queueCmd struct {
+	List    queueListCmd    `cmd:"" default:"withargs" help:"List queues."`
+	Create  queueCreateCmd  `cmd:"" help:"Create a queue."`
+	Update  queueUpdateCmd  `cmd:"" help:"Change a queue's limits or publishers."`
+	Status  queueStatusCmd  `cmd:"" help:"Show a queue's task counts and settings."`
+	Publish queuePublishCmd `cmd:"" help:"Add tasks to a queue."`
+	Tasks   queueTasksCmd   `cmd:"" help:"List unfinished and failed tasks, with their payloads and errors."`
+	Requeue queueRequeueCmd `cmd:"" help:"Give failed tasks a new set of attempts."`
+	Purge   queuePurgeCmd   `cmd:"" help:"Delete failed tasks, or all tasks."`
+	Delete  queueDeleteCmd  `cmd:"" help:"Delete a queue."`
+}
+
+type queueArg struct {
+	Name string `arg:"" help:"Name of the queue."`
+}
+
+type queueSettingsFlags struct {
+	MaxAttempts   *int32         `placeholder:"N" help:"Attempts after which a task has failed. Default: 5."`
+	LeaseDuration *time.Duration `placeholder:"DURATION" help:"How long a worker has to settle or extend a lease. Default: 1m."`
+	MaxTasks      *int32         `placeholder:"N" help:"Limit on unfinished and failed tasks. Default: 100000."`
+	MaxBytes      string         `placeholder:"SIZE" help:"Limit on the total size of their payloads. Default: 64Mi."`
+	Publisher     []string       `placeholder:"NAME" help:"Let only this service, pool or job publish, besides operators. May be repeated. Default: all."`
+}
+
+func (f queueSettingsFlags) proto() (*fairleadv1.QueueSettings, error) {
+	s := &fairleadv1.QueueSettings{MaxAttempts: f.MaxAttempts, MaxTasks: f.MaxTasks, Publishers: f.Publisher}
+	if f.LeaseDuration != nil {
+		s.LeaseDuration = durationpb.New(*f.LeaseDuration)
+	}
+	if f.MaxBytes != "" {
+		n, err := manifest.ParseMemory(f.MaxBytes)
+		if err != nil {
+			return nil, errcode.New(errcode.Invalid, "use a size such as 512Ki or 64Mi", "invalid --max-bytes %q", f.MaxBytes)
+		}
+		s.MaxBytes = &n
+	}
+	return s, nil
+}
+
+type queueCreateCmd struct {
+	queueArg
+	queueSettingsFlags
+}
+
+func (cmd *queueCreateCmd) Run(c *invocation, cl *client) error {
+	settings, err := cmd.proto()
+	if err != nil {
+		return err
+	}
+	req := &fairleadv1.CreateQueueRequest{Name: cmd.Name, Settings: settings}
+	return callAndPrint(c, cl.queues.CreateQueue, req, func(*fairleadv1.CreateQueueResponse) { c.out.line("queue %s created", cmd.Name) })
+}
+
+type queueUpdateCmd struct {
+	queueArg
+	queueSettingsFlags
+	AnyPublisher bool `help:"Let every workload publish."`
+}
+
+func (cmd *queueUpdateCmd) Run(c *invocation, cl *client) error {
+	settings, err := cmd.proto()
+	if err != nil {
+		return err
+	}
+	if cmd.AnyPublisher && len(cmd.Publisher) > 0 {
+		return errcode.New(errcode.Invalid, "", "--publisher and --any-publisher cannot be used together")
+	}
+	req := &fairleadv1.UpdateQueueRequest{Name: cmd.Name, Settings: settings, AnyPublisher: cmd.AnyPublisher}
+	return callAndPrint(c, cl.queues.UpdateQueue, req, func(*fairleadv1.UpdateQueueResponse) { c.out.line("queue %s updated", cmd.Name) })
+}
+
+type queueListCmd struct{}
+
+func (cmd *queueListCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.queues.ListQueues, &fairleadv1.ListQueuesRequest{}, func(m *fairleadv1.ListQueuesResponse) {
+		var rows [][]string
+		for _, q := range m.GetQueues() {
+			row := []string{q.GetName()}
+			for _, n := range []int64{q.GetReady(), q.GetLeased(), q.GetRetrying(), q.GetFailed(), q.GetCompleted()} {
+				if q.GetError() == "" {
+					row = append(row, fmt.Sprint(n))
+				} else {
+					row = append(row, "?")
+				}
+			}
+			rows = append(rows, append(row, durationText(q.GetOldestAge()), orDash(q.GetJob())))
+		}
+		c.out.printTable("QUEUE READY LEASED RETRYING FAILED COMPLETED OLDEST JOB", rows)
+		for _, q := range m.GetQueues() {
+			if q.GetError() != "" {
+				c.out.line("%s", q.GetError())
+			}
+		}
+	})
+}
+
+type queueStatusCmd struct{ queueArg }
+
+func (cmd *queueStatusCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.queues.GetQueue, &fairleadv1.GetQueueRequest{Name: cmd.Name}, func(m *fairleadv1.GetQueueResponse) {
+		q, s := m.GetQueue(), m.GetQueue().GetSettings()
+		c.out.line("Queue:       %s", q.GetName())
+		c.out.line("Tasks:       %d ready, %d leased, %d retrying, %d failed, %d completed", q.GetReady(), q.GetLeased(), q.GetRetrying(), q.GetFailed(), q.GetCompleted())
+		c.out.line("Oldest task: %s", durationText(q.GetOldestAge()))
+		if q.GetJob() != "" {
+			c.out.line("Job:         %s", q.GetJob())
+			return
+		}
+		c.out.line("Capacity:    %d of %d tasks, %s of %s", q.GetReady()+q.GetLeased()+q.GetRetrying()+q.GetFailed(), s.GetMaxTasks(),
+			formatBytes(q.GetPayloadBytes()), formatBytes(s.GetMaxBytes()))
+		c.out.line("Attempts:    at most %d, each leased for %s", s.GetMaxAttempts(), shortDuration(s.GetLeaseDuration().AsDuration()))
+		c.out.line("Publishers:  %s", cmp.Or(strings.Join(s.GetPublishers(), ", "), "all"))
+		if q.GetFailed() > 0 {
+			c.out.line("\nTo inspect the failed tasks, run `fairlead queue tasks %s --state failed`.", q.GetName())
+		}
+	})
+}
+
+type queuePublishCmd struct {
+	queueArg
+	Payload        []string `sep:"none" xor:"input" placeholder:"JSON" help:"Payload of one task. May be repeated, and written as --data after 'publish'."`
+	File           string   `short:"f" xor:"input" placeholder:"FILE" help:"Read a task from each JSON value in a file, usually one per line. Default: standard input."`
+	IdempotencyKey string   `placeholder:"KEY" help:"Do not publish the tasks again if the command is repeated with this key within 24 hours."`
+}
+
+// renamePayloadFlag lets `queue publish` accept --data for a payload, although a global flag has that
+// name. A path, which is never valid JSON, still selects the data directory.
+func renamePayloadFlag(args []string) []string {
+	i := slices.Index(args, "publish")
+	if i < 1 || args[i-1] != "queue" || slices.Contains(args[:i], "--") {
+		return args
+	}
+	args = slices.Clone(args)
+	for ; i < len(args); i++ {
+		value, inline := strings.CutPrefix(args[i], "--data=")
+		if args[i] == "--data" && i+1 < len(args) {
+			value = args[i+1]
+		} else if !inline {
+			continue
+		}
+		if !strings.HasPrefix(value, "/") && !strings.HasPrefix(value, ".") {
+			args[i] = strings.Replace(args[i], "--data", "--payload", 1)
+		}
+	}
+	return args
+}
+
+// Run validates all input first. It then publishes it in batches, each of which is atomic.
+func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
+	batches, err := cmd.readBatches(c.env.Stdin)
+	if err != nil {
+		return err
+	}
+	total := &fairleadv1.PublishTasksResponse{Duplicate: true}
+	for i, batch := range batches {
+		req := &fairleadv1.PublishTasksRequest{Queue: cmd.Name, Payloads: batch, IdempotencyKey: cmd.IdempotencyKey}
+		if i > 0 && cmd.IdempotencyKey != "" {
+			req.IdempotencyKey += fmt.Sprintf("#%d", i)
+		}
+		if i == 0 && len(batches) > 1 {
+			if err := cmd.checkRoom(c, cl, batches); err != nil {
+				return err
+			}
+		}
+		resp, err := cl.queues.PublishTasks(c.ctx, connect.NewRequest(req))
+		if err != nil && i > 0 {
+			return errcode.New(errcode.Unknown, "to resume, publish the remaining tasks, or repeat the command if it has --idempotency-key",
+				"published the first %d tasks, but not the rest: %s", total.GetCount(), apiError(err).Error())
+		} else if err != nil {
+			return apiError(err)
+		}
+		if i == 0 {
+			total.FirstId = resp.Msg.GetFirstId()
+		}
+		total.Count += resp.Msg.GetCount()
+		total.Duplicate = total.GetDuplicate() && resp.Msg.GetDuplicate()
+	}
+	return printMessage(c.out, total, func(m *fairleadv1.PublishTasksResponse) {
+		what := fmt.Sprintf("%d tasks", m.GetCount())
+		if m.GetCount() == 1 {
+			what = fmt.Sprintf("task %d", m.GetFirstId())
+		}
+		if m.GetDuplicate() {
+			c.out.line("already published %s to %s with this key", what, cmd.Name)
+		} else {
+			c.out.line("published %s to %s", what, cmd.Name)
+		}
+	})
+}
+
+// checkRoom rejects input that would fill the queue part of the way through. With an idempotency key
+// some of it may be in the queue already, and the command can be repeated anyway.
+func (cmd *queuePublishCmd) checkRoom(c *invocation, cl *client, batches [][]string) error {
+	resp, err := cl.queues.GetQueue(c.ctx, connect.NewRequest(&fairleadv1.GetQueueRequest{Name: cmd.Name}))
+	if err != nil || cmd.IdempotencyKey != "" {
+		return apiError(err)
+	}
+	q, payloads := resp.Msg.GetQueue(), slices.Concat(batches...)
+	var size int64
+	for _, p := range payloads {
+		size += int64(len(p))
+	}
+	tasks := int64(q.GetSettings().GetMaxTasks()) - q.GetReady() - q.GetLeased() - q.GetRetrying() - q.GetFailed()
+	if room := q.GetSettings().GetMaxBytes() - q.GetPayloadBytes(); int64(len(payloads)) > tasks || size > room {
+		return errcode.New(errcode.Exhausted, "publish fewer tasks, or raise the limit with `fairlead queue update "+cmd.Name+"`",
+			"queue %s has room for %d tasks and %s, but the input has %d tasks and %s", cmd.Name, max(tasks, 0), formatBytes(max(room, 0)), len(payloads), formatBytes(size))
+	}
+	return nil
+}
+
+func (cmd *queuePublishCmd) readBatches(stdin io.Reader) (batches [][]string, err error) {
+	payloads := cmd.Payload
+	if len(payloads) == 0 {
+		if payloads, err = readJSONValues(cmd.File, stdin); err != nil {
+			return nil, err
+		}
+	}
+	size := 0
+	for i, p := range payloads {
+		var buf bytes.Buffer
+		switch err := json.Compact(&buf, []byte(p)); {
+		case err != nil:
+			return nil, errcode.New(errcode.Invalid, `a payload is one JSON value, such as '{"id": 1}' or '"text"'`, "payload %d is not valid JSON: %w", i+1, err)
+		case !utf8.ValidString(p):
+			return nil, errcode.New(errcode.Invalid, "", "payload %d is not valid UTF-8", i+1)
+		case buf.Len() > tasklimit.PayloadBytes:
+			return nil, errcode.New(errcode.Invalid, "store the data elsewhere and publish a reference to it",
+				"payload %d has %d bytes; the limit is %d", i+1, buf.Len(), tasklimit.PayloadBytes)
+		}
+		if size += buf.Len(); i == 0 || size > tasklimit.BatchBytes || len(batches[len(batches)-1]) == tasklimit.BatchTasks {
+			batches, size = append(batches, nil), buf.Len()
+		}
+		batches[len(batches)-1] = append(batches[len(batches)-1], buf.String())
+	}
+	return batches, nil
+}
+
+// readJSONValues reads the values in a file, or in stdin if name is empty or "-".
+func readJSONValues(name string, stdin io.Reader) (values []string, err error) {
+	const hint = "use --data JSON or --file FILE, or pipe JSON lines to this command"
+	if name != "" && name != "-" {
+		f, err := os.Open(name)
+		if err != nil {
+			return nil, errcode.New(errcode.Invalid, "", "cannot read the tasks: %w", err)
+		}
+		defer f.Close()
+		stdin = f
+	} else if f, ok := stdin.(*os.File); ok && isTerminal(f) {
+		return nil, errcode.New(errcode.Invalid, hint, "no tasks specified")
+	}
+	for dec := json.NewDecoder(bufio.NewReader(stdin)); ; {
+		var v json.RawMessage
+		switch err := dec.Decode(&v); {
+		case err == io.EOF && len(values) == 0:
+			return nil, errcode.New(errcode.Invalid, hint, "the input has no tasks")
+		case err == io.EOF:
+			return values, nil
+		case err != nil:
+			return nil, errcode.New(errcode.Invalid, "", "payload %d is not valid JSON: %w", len(values)+1, err)
+		}
+		values = append(values, string(v))
+	}
+}
+
+type queueTasksCmd struct {
+	queueArg
+	State string `placeholder:"STATE" help:"List only ready, leased, retrying or failed tasks."`
+	From  int64  `placeholder:"ID" help:"Start at this task."`
+	Limit int32  `default:"100" help:"Maximum number of tasks, up to 1000."`
+}
+
+func (cmd *queueTasksCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListQueueTasksRequest{Queue: cmd.Name, State: cmd.State, FromId: cmd.From, Limit: cmd.Limit}
+	return callAndPrint(c, cl.queues.ListQueueTasks, req, func(m *fairleadv1.ListQueueTasksResponse) {
+		var rows [][]string
+		shortened := false
+		cell := func(text string) string {
+			const width = 80
+			runes := []rune(strings.Join(strings.Fields(text), " "))
+			if len(runes) > width {
+				runes, shortened = append(runes[:width-1], '…'), true
+			}
+			return orDash(string(runes))
+		}
+		for _, t := range m.GetTasks() {
+			rows = append(rows, []string{
+				fmt.Sprint(t.GetId()), t.GetState(), fmt.Sprint(t.GetAttempts()), formatTime(t.GetPublishedAt()), cell(t.GetPayload()), cell(t.GetLastError()),
+			})
+		}
+		c.out.printTable("TASK STATE ATTEMPTS PUBLISHED PAYLOAD LAST-ERROR", rows)
+		if shortened {
+			c.out.line("For complete payloads and errors, add -o yaml.")
+		}
+		if m.GetNextId() != 0 {
+			c.out.line("For more tasks, add --from %d.", m.GetNextId())
+		}
+	})
+}
+
+type queueRequeueCmd struct {
+	queueArg
+	Tasks []int64 `arg:"" optional:"" name:"task" help:"IDs of failed tasks. Default: all failed tasks."`
+}
+
+func (cmd *queueRequeueCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.RequeueTasksRequest{Queue: cmd.Name, Ids: cmd.Tasks}
+	return callAndPrint(c, cl.queues.RequeueTasks, req, func(m *fairleadv1.RequeueTasksResponse) {
+		c.out.line("requeued %s in %s", taskCount(m.GetCount()), cmd.Name)
+	})
+}
+
+type queuePurgeCmd struct {
+	queueArg
+	Tasks  []int64 `arg:"" optional:"" name:"task" help:"IDs of failed tasks."`
+	Failed bool    `xor:"scope" help:"Delete all failed tasks."`
+	All    bool    `xor:"scope" help:"Delete all tasks, even those that are running."`
+}
+
+func (cmd *queuePurgeCmd) Run(c *invocation, cl *client) error {
+	if (cmd.Failed || cmd.All) == (len(cmd.Tasks) > 0) {
+		return errcode.New(errcode.Invalid, "", "specify the tasks to delete with one of --failed, --all or their IDs")
+	}
+	req := &fairleadv1.PurgeQueueRequest{Queue: cmd.Name, All: cmd.All, Ids: cmd.Tasks}
+	return callAndPrint(c, cl.queues.PurgeQueue, req, func(m *fairleadv1.PurgeQueueResponse) {
+		c.out.line("deleted %s from %s", taskCount(m.GetCount()), cmd.Name)
+	})
+}
+
+func taskCount(n int32) string {
+	if n == 1 {
+		return "1 task"
+	}
+	return fmt.Sprintf("%d tasks", n)
+}
+
+type queueDeleteCmd struct {
+	queueArg
+	Force bool `help:"Delete the queue even if it has tasks."`
+}
+
+func (cmd *queueDeleteCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.DeleteQueueRequest{Name: cmd.Name, Force: cmd.Force}
+	return callAndPrint(c, cl.queues.DeleteQueue, req, func(*fairleadv1.DeleteQueueResponse) { c.out.line("queue %s deleted", cmd.Name) })
+}
