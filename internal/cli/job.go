@@ -117,7 +117,11 @@ func (inv *invocation) findJob(cl *client, name string) (*fairleadv1.Job, error)
 // redirectToJob handles a service command that failed with err because its argument names a job. It
 // runs the equivalent job command, or names it. In any other case it returns err.
 func (inv *invocation) redirectToJob(command *kong.Node, err error) error {
-	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 || command.Positional[0].Tag.Get("noun") != "service" {
+	if exitCode(err) != ExitInvalid || len(command.Positional) == 0 {
+		return err
+	}
+	noun := command.Positional[0].Tag.Get("noun")
+	if noun != "service" && noun != "pool" {
 		return err
 	}
 	cl, dialErr := inv.dial()
@@ -138,7 +142,7 @@ func (inv *invocation) redirectToJob(command *kong.Node, err error) error {
 	case path == "logs" || path == "delete" || path == "deploy":
 		hint = fmt.Sprintf("use `fairlead job %s %s`", path, name)
 	}
-	return errcode.New(errcode.Invalid, hint, "%s is a job, not a service", name)
+	return errcode.New(errcode.Invalid, hint, "%s is a job, not a %s", name, noun)
 }
 
 // nextRunText returns the job's next scheduled time, or why it has none.

@@ -72,6 +72,13 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 // applyRequest returns the settings that the service would have after applying req to base.
 func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
+	instances := cmp.Or(req.GetInstances(), base.GetInstances())
+	if base == nil {
+		instances = cmp.Or(instances, 1)
+	}
+	if req.GetZeroInstances() {
+		instances = 0
+	}
 	if req.GetSetTraffic() {
 		traffic = slices.DeleteFunc(slices.Clone(req.GetTraffic()), func(t *fairleadv1.TrafficTarget) bool {
 			return t.GetRevision() != "" && t.GetPercent() == 0 && t.GetTag() == ""
@@ -83,7 +90,7 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 	return &fairleadv1.Service{
 		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
-		Instances: cmp.Or(req.GetInstances(), base.GetInstances(), 1), Traffic: traffic,
+		Instances: instances, Traffic: traffic,
 	}
 }
 
@@ -109,7 +116,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"host names", strings.Join(s.GetHostNames(), " ")},
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
 		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},
-		{"traffic", trafficText(s.GetTraffic())},
+		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
+		{"queue", t.Queue},
 		{"request group", t.Group},
 		{"handover", t.Handover},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},

@@ -21,6 +21,9 @@ import (
 // programs appear as digests.
 func Export(w io.Writer, s *fairleadv1.Service) error {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
+	if t.Kind == service.PoolWorkload {
+		return exportPool(w, s, t)
+	}
 	doc := serviceDocument{
 		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
 		Fairlead: fairleadSpec{

@@ -20,7 +20,7 @@ import (
 
 // File is the content of a manifest file.
 type File struct {
-	Services []Service
+	Services []Service // and worker pools
 	Jobs     []Job
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
 	Secrets map[string]Secret
@@ -108,7 +108,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	switch kind, core := header.Kind, header.APIVersion == "v1"; {
 	case err != nil || kind == "" || header.APIVersion == "":
 		r.add(Invalid, "", "a manifest must be a mapping with the fields apiVersion and kind")
-	case kind == "List" || kind == "ServiceList" || kind == "JobList":
+	case kind == "List" || kind == "ServiceList" || kind == "JobList" || kind == "WorkerPoolList":
 		for _, item := range header.Items {
 			reports = append(reports, f.addDocument(&item)...)
 		}
@@ -116,6 +116,8 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		f.addService(r, n)
 	case kind == "Job" && !strings.HasPrefix(header.APIVersion, "batch/"):
 		f.addJob(r, n)
+	case kind == "WorkerPool":
+		f.addPool(r, n)
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -126,7 +128,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Job of Cloud Run, a Secret or a ConfigMap",
+		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
 			header.APIVersion, kind, nativeAPIVersion)
 	}
 	return append(reports, r)

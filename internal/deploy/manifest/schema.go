@@ -14,10 +14,14 @@ type schema = map[string]any
 func Schema() ([]byte, error) {
 	definitions := schema{}
 	root := objectSchema(reflect.TypeFor[serviceDocument](), definitions)
-	root = schema{
-		"if":   schema{"properties": schema{"kind": schema{"const": "Job"}}, "required": []string{"kind"}},
-		"then": objectSchema(reflect.TypeFor[jobDocument](), definitions), "else": root,
+	addKind := func(kind string, document reflect.Type) {
+		root = schema{
+			"if":   schema{"properties": schema{"kind": schema{"const": kind}}, "required": []string{"kind"}},
+			"then": objectSchema(document, definitions), "else": root,
+		}
 	}
+	addKind("Job", reflect.TypeFor[jobDocument]())
+	addKind("WorkerPool", reflect.TypeFor[poolDocument]())
 	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
 	root["title"] = "Fairlead manifest"
 	text, err := json.MarshalIndent(root, "", "  ")

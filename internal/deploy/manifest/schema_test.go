@@ -23,6 +23,7 @@ func TestSchema_IsCurrent(t *testing.T) {
 func TestSchema_AgreesWithDecoder(t *testing.T) {
 	checkSchema[serviceDocument](t, "testdata/cloud-run.yaml")
 	checkSchema[jobDocument](t, "testdata/cloud-run-job.yaml")
+	checkSchema[poolDocument](t, "testdata/cloud-run-pool.yaml")
 }
 
 func checkSchema[Document any](t *testing.T, file string) {

@@ -24,7 +24,8 @@ type Service struct {
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
 
-	template service.Template
+	template      service.Template
+	zeroInstances bool // a pool's Instances is zero, rather than unset
 }
 
 // Template returns the revision template, given the digest of SourceDir or Executable, if any.
@@ -47,6 +48,12 @@ func (s Service) Template(digest string) service.Template {
 func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string, force bool) (*fairleadv1.DeployRequest, error) {
 	t := s.Template(digest)
 	current := deployed.GetService()
+	if current != nil {
+		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: servicepb.TemplateFromProto(current.GetTemplate())}
+		if err := d.CheckKind(t.Kind, "deploy"); err != nil {
+			return nil, err
+		}
+	}
 	if current.GetDeleted() {
 		current = nil
 	}
@@ -68,6 +75,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
 		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
 	}
+	req.ZeroInstances = s.zeroInstances
 	for _, t := range s.Traffic {
 		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{
 			Revision: t.Revision, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag,
