@@ -53,8 +53,6 @@ type commands struct {
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
-	Pool     poolCmd     `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
-	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
 	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
 	Schema   schemaCmd   `cmd:"" minor:"" group:"Deploy" help:"Print the JSON Schema of manifests."`
@@ -65,6 +63,9 @@ type commands struct {
 	Retry    retryCmd    `cmd:"" group:"Deploy" help:"Retry a failed deploy, rollback or traffic change."`
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
 	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
+
+	Job  jobCmd  `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
+	Pool poolCmd `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
 
 	Get       getCmd       `cmd:"" group:"Inspect" help:"List services, or show one service's configuration."`
 	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show a service's rollout, traffic and instances."`
@@ -297,7 +298,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "gateway": "gateways", "host": "hosts", "job": "job list"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}
