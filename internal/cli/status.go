@@ -52,6 +52,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	} else {
 		p.printTraffic(s)
 	}
+	p.printScaling(s)
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
 		if d := s.GetDeployment(); pool && d.GetKind() == service.WorkTraffic {
@@ -99,6 +100,16 @@ func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
 	}
 	if n := s.GetDenied(); n > 0 {
 		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
+	}
+}
+
+// printScaling shows the reason for each autoscaled count, or only the range until there is one.
+func (p *printer) printScaling(s *fairleadv1.GetStatusResponse) {
+	for _, c := range s.GetScaling() {
+		p.line("autoscaling    %s", c.GetMessage())
+	}
+	if a := s.GetAutoscaling(); a != nil && len(s.GetScaling()) == 0 {
+		p.line("autoscaling    range %d-%d", a.GetMinInstances(), a.GetMaxInstances())
 	}
 }
 

@@ -53,7 +53,7 @@ func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
 	if t := c.currentTerm(); t != nil && t.cache.snapshot(name).IsPool() {
 		out = append(out, t.cache.snapshot(name).PoolAlerts(t.cluster.clusterState())...)
 	}
-	return out
+	return append(out, c.scalingAlerts(name)...)
 }
 
 // details holds the machine-readable fields of an alert or step result, such as "host".

@@ -5,9 +5,8 @@ import (
 	"io"
 	"maps"
 	"reflect"
-	"slices"
+	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"go.yaml.in/yaml/v3"
@@ -73,7 +72,11 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	}
 	annotations := poolAnnotations{r, doc.Metadata.Annotations, doc.Spec.Template.Metadata.Annotations}
 	queue, queuePath := annotations.take(poolQueueKey)
-	count, scaling := annotations.scaling()
+	backlog := annotations.backlogSettings()
+	disabled := doc.Metadata.Annotations[poolCountKey] == "0"
+	if disabled {
+		doc.Metadata.Annotations[poolCountKey] = "1" // the conversion refuses 0, as for a service
+	}
 	dropPortSettings(r, &doc)
 	ext := doc.Fairlead
 	s := convert(r, serviceDocument{
@@ -84,10 +87,13 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 		},
 	})
 	s.template.Kind, s.template.Queue, s.template.Container.Port = service.PoolWorkload, queue, 0
-	s.Instances, s.zeroInstances, s.Autoscaling = max(count, 0), count == 0, scaling
+	if disabled {
+		s.Instances, s.zeroInstances = 0, true
+	}
+	s.applyBacklogSettings(r, backlog)
 	part := service.Template{Kind: service.PoolWorkload, Queue: queue, Container: service.Container{Image: "image"}}
 	if r.check(queuePath, part.Validate()); !r.failed() {
-		d := service.Desired{Service: s.Name, Template: part, Instances: 1, Autoscaling: scaling, ClusterLocal: s.ClusterLocal}
+		d := service.Desired{Service: s.Name, Template: part, Instances: 1, Autoscaling: s.Autoscaling, ClusterLocal: s.ClusterLocal}
 		r.check("metadata.annotations", d.Validate())
 	}
 	f.Services = append(f.Services, s)
@@ -99,69 +105,51 @@ type poolAnnotations struct {
 	outer, inner map[string]string
 }
 
-// take removes an annotation, which may have several names, and returns its value and path.
-func (a poolAnnotations) take(keys ...string) (value, path string) {
-	for i, m := range []map[string]string{a.outer, a.inner} {
-		for _, key := range keys {
-			v, ok := m[key]
-			if !ok {
-				continue
-			}
-			delete(m, key)
-			at := elementPath([]string{"metadata", "spec.template.metadata"}[i]+".annotations", key)
-			if path != "" && v != value {
-				a.add(Invalid, at, "contradicts %s", path)
-			}
-			value, path = v, at
-		}
+// take removes an annotation, and returns its value and path. The template's takes precedence.
+func (a poolAnnotations) take(key string) (value, path string) {
+	if v, ok := a.outer[key]; ok {
+		value, path = v, elementPath("metadata.annotations", key)
 	}
+	if v, ok := a.inner[key]; ok {
+		value, path = v, elementPath("spec.template.metadata.annotations", key)
+	}
+	delete(a.outer, key)
+	delete(a.inner, key)
 	return value, path
 }
 
-// number is like take for a whole number. It returns -1 if the annotation is absent or invalid.
-func (a poolAnnotations) number(keys ...string) int {
-	text, path := a.take(keys...)
-	if path == "" {
-		return -1
+// backlogSettings returns the autoscaling settings that only a pool has.
+func (a poolAnnotations) backlogSettings() (s service.Autoscaling) {
+	var err error
+	if text, path := a.take(poolBacklogKey); path != "" {
+		if s.TargetBacklog, err = strconv.Atoi(text); err != nil || s.TargetBacklog < 1 {
+			a.add(Invalid, path, "must be a whole number of at least 1")
+		}
 	}
-	n, err := strconv.ParseUint(text, 10, 31)
-	if err != nil {
-		a.add(Invalid, path, "must be a whole number")
-		return -1
-	}
-	return int(n)
-}
-
-// scaling returns the fixed instance count, or -1 if there is none, and the autoscaling settings.
-func (a poolAnnotations) scaling() (count int, s service.Autoscaling) {
-	mode, modePath := a.take(poolModeKey)
-	count = a.number(poolCountKey)
-	least := a.number(poolMinKey, autoscaling+"min-scale", autoscaling+"minScale")
-	most := a.number(poolMaxKey, autoscaling+"max-scale", autoscaling+"maxScale")
-	backlog := a.number(poolBacklogKey)
 	if text, path := a.take(poolIdleKey); path != "" {
-		var err error
 		if s.IdleTimeout, err = time.ParseDuration(text); err != nil {
 			a.add(Invalid, path, "must be %s", describeType(durationType))
 		}
 	}
-	hasRange := max(least, most, backlog) >= 0 || s.Enabled()
-	switch mode = strings.ToLower(mode); {
-	case mode != "" && mode != "manual" && mode != "automatic":
-		a.add(Invalid, modePath, "must be manual or automatic")
-	case count > service.MaxInstances:
-		a.add(Invalid, elementPath("metadata.annotations", poolCountKey), "must be at most %d", service.MaxInstances)
-	case mode == "" && hasRange && count >= 0:
-		a.check("metadata.annotations", service.ErrCountAndAutoscaling)
-	case mode == "automatic" || mode == "" && hasRange:
-		s.Min, s.TargetBacklog = max(least, 0), max(backlog, 0)
-		s.Max = cmp.Or(max(most, 0), max(service.DefaultMaxInstances, s.Min))
-		return -1, s
-	case hasRange:
-		a.add(NoEffect, modePath, "is manual, so the autoscaling annotations have no effect")
-	}
-	return count, service.Autoscaling{}
+	return s
 }
+
+// applyBacklogSettings adds the result of backlogSettings to s. It turns autoscaling on, unless the
+// count is fixed.
+func (s *Service) applyBacklogSettings(r *report, extra service.Autoscaling) {
+	switch a := &s.Autoscaling; {
+	case !extra.Enabled():
+	case s.Instances > 0 || s.zeroInstances:
+		r.add(NoEffect, "metadata.annotations", "%s and %s have no effect: the instance count is fixed", poolBacklogKey, poolIdleKey)
+	default:
+		a.Max, a.TargetBacklog = cmp.Or(a.Max, service.DefaultMaxInstances), extra.TargetBacklog
+		a.IdleTimeout = cmp.Or(extra.IdleTimeout, a.IdleTimeout)
+	}
+}
+
+// portKey matches the labels and annotations that concern requests.
+var portKey = regexp.MustCompile(`^networking\.knative\.dev/|^autoscaling\.knative\.dev/(class|metric|target)` +
+	`|^serving\.knative\.dev/visibility$|^run\.googleapis\.com/(ingress|default-url-disabled)$`)
 
 // dropPortSettings reports and removes the settings that need a port.
 func dropPortSettings(r *report, doc *poolDocument) {
@@ -182,8 +170,7 @@ func dropPortSettings(r *report, doc *poolDocument) {
 					poolQueueKey, poolBacklogKey, poolIdleKey)
 				return true
 			}
-			generated := slices.Contains([]string{serving + "creator", serving + "lastModifier"}, key)
-			return !generated && drop(elementPath(path, key), serviceKey.MatchString(key))
+			return drop(elementPath(path, key), portKey.MatchString(key))
 		})
 	}
 	drop(podPath+".containerConcurrency", pod.Concurrency != nil)
