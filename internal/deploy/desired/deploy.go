@@ -94,7 +94,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		const message = "these settings are already being rolled out; nothing was changed"
 		return Result{Generation: c.oldState.Generation, Unchanged: true, InProgress: true, Message: message}, nil
 	}
-	if err := w.commit(ctx, &c); err != nil {
+	if err := w.commitWithQueue(ctx, &c); err != nil {
 		return Result{}, err
 	}
 	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil

@@ -132,7 +132,7 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 			return old.Generation, err
 		}
 		c.newState.By, c.newState.At = r.Author.By, r.Author.At
-		err = w.commit(ctx, c)
+		err = w.commitWithQueue(ctx, c)
 		if attempt == maxAttempts || store.AsConflict(err) == nil && !errors.Is(err, errcode.Conflict) {
 			return c.newState.Generation, err
 		}

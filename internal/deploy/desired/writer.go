@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -34,6 +35,10 @@ type Writer struct {
 	// MinReady is how long the controller requires an instance to stay live.
 	MinReady time.Duration
 	Secrets  *secret.Store
+	// EnsureQueue creates a pool's queue unless it exists.
+	EnsureQueue func(ctx context.Context, name string) error
+
+	queueUse sync.RWMutex // orders the deletion of queues and the changes that make pools use them
 }
 
 // Request identifies the service to change and the author of the change.

@@ -77,6 +77,13 @@ func (s *Snapshot) PoolWorker(p fleet.Placement) (queue string, mayLease bool, e
 	return r.Template.Queue, placed && serving, nil
 }
 
+// UsesQueue reports whether the pool's desired, active or running revisions lease from the queue.
+func (s *Snapshot) UsesQueue(queue string) bool {
+	return s.IsPool() && (s.Desired.Value.Template.Queue == queue || slices.ContainsFunc(s.Revisions, func(r Doc[Revision]) bool {
+		return r.Value.Template.Queue == queue && (s.Catalog.Value.Referenced(r.Value.Name) || len(r.Value.Slots) > 0)
+	}))
+}
+
 // CollectDelay returns how long a revision must be unused before it is stopped. A pool's is stopped at
 // once, because its workers may do work for as long as they run.
 func (s *Snapshot) CollectDelay() time.Duration {
