@@ -26,6 +26,7 @@ type deployCmd struct {
 	Command []string `arg:"" optional:"" help:"Command and arguments, after --. With an image, the arguments of its entrypoint. Without an image or a source directory, a command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
 	Program     programFlags     `embed:"" group:"Program"`
+	Port        *int             `name:"port" group:"Program" placeholder:"PORT" help:"Port that the container listens on, if it ignores $$PORT."`
 	Environment environmentFlags `embed:"" group:"Environment"`
 
 	Instances  *int32   `name:"instances" group:"Service" placeholder:"N" help:"Fixed number of instances. Turns autoscaling off. Default: 1."`
@@ -43,6 +44,15 @@ type deployCmd struct {
 	Tag       string `name:"tag" group:"Rollout" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
 	Force     bool   `name:"force" group:"Rollout" help:"Create a new revision even if nothing has changed."`
 	waitFlags `group:"Rollout"`
+
+	pool *poolSettings // set by `fairlead pool deploy`
+}
+
+func (cmd *deployCmd) kind() service.WorkloadKind {
+	if cmd.pool != nil {
+		return service.PoolWorkload
+	}
+	return service.ServiceWorkload
 }
 
 // Run uploads the program, submits the deploy and waits for the rollout. The deploy is rejected if
@@ -61,7 +71,14 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	req, err := cmd.prepareRequest(c, cl, base)
+	if err := checkKind(base, cmd.kind(), "deploy"); err != nil {
+		return err
+	}
+	var req *fairleadv1.DeployRequest
+	err = c.buildAndUpload(cl, cmd.Program, func(source string) (executable *artifact, err error) {
+		req, executable, err = cmd.buildRequest(base, source)
+		return executable, err
+	})
 	if err != nil {
 		return err
 	}
@@ -87,25 +104,25 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
-// prepareRequest builds the deploy request and, if it is valid, uploads the files that it refers to.
-func (cmd *deployCmd) prepareRequest(c *invocation, cl *client, base *fairleadv1.Service) (*fairleadv1.DeployRequest, error) {
-	if dir := cmd.Program.Source; dir == nil || *dir == "" {
-		req, executable, err := cmd.buildRequest(base, "")
+// buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the
+// source directory, or else the executable that build returns.
+func (inv *invocation) buildAndUpload(cl *client, f programFlags, build func(source string) (*artifact, error)) error {
+	if f.Source == nil || *f.Source == "" {
+		executable, err := build("")
 		if err != nil || executable == nil {
-			return req, err
+			return err
 		}
-		return req, c.upload(cl, executable)
+		return inv.upload(cl, executable)
 	}
-	src, err := c.packSource(*cmd.Program.Source)
+	src, err := inv.packSource(*f.Source)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer src.close()
-	req, _, err := cmd.buildRequest(base, src.digest)
-	if err != nil {
-		return nil, err
+	if _, err := build(src.digest); err != nil {
+		return err
 	}
-	return req, c.uploadSource(cl, src)
+	return inv.uploadSource(cl, src)
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {
@@ -118,9 +135,9 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 		return err
 	}
 	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
-		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
+		return errcode.New(errcode.Invalid, fmt.Sprintf("%s %s -- %s", cmd.kind().Command("deploy"), cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
 	}
-	if cmd.Instances != nil && *cmd.Instances < 1 {
+	if cmd.Instances != nil && *cmd.Instances < 1 && cmd.pool == nil {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
 	for _, label := range cmd.Label {
@@ -174,6 +191,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
 	}
 	setIfGiven(&req.Instances, cmd.Instances)
+	req.ZeroInstances = cmd.Instances != nil && *cmd.Instances == 0
 	req.Autoscaling = cmd.Autoscaling.apply(base)
 	if cmd.HostName != nil {
 		req.HostNames = nonEmpty(cmd.HostName)
@@ -188,17 +206,27 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 // editTemplate applies the flags to t and validates it. It returns the executable to upload, if any.
 func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executable *artifact, err error) {
 	t.Metadata.Name = "" // a name belongs to one revision
+	if t.Kind = cmd.kind(); cmd.pool != nil {
+		setIfGiven(&t.Queue, cmd.pool.queue)
+	}
+	cmd.Program.port = cmd.Port
 	cmd.Requests.apply(t)
 	cmd.Replacement.apply(t)
 	err = cmp.Or(cmd.Program.apply(t, cmd.Command, source), cmd.Environment.apply(t), cmd.Limits.apply(t), cmd.Probes.apply(t))
 	if err != nil {
 		return nil, err
 	}
+	return resolveLocalFiles(t, cmd.Command)
+}
+
+// resolveLocalFiles resolves the paths in t that refer to this machine, and validates t. words are the
+// arguments after --. It returns the executable to upload, if any.
+func resolveLocalFiles(t *service.Template, words []string) (executable *artifact, err error) {
 	if !t.IsContainer() && t.Source == "" {
 		if t.Dir, err = absoluteHostDir(t.Dir); err != nil {
 			return nil, err
 		}
-		if executable, err = localArtifact(cmd.Command); err != nil {
+		if executable, err = localArtifact(words); err != nil {
 			return nil, err
 		}
 	}

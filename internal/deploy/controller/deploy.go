@@ -100,12 +100,12 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
 		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
-		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 			w := ds.starter.excludeFullHosts(ds.op.clusterState())
+			n := ds.deployCount(rev, w)
 			var err error
-			placed, err = evictDisconnected(rev, w).ShrinkUnhealthyFirst(n, w).Grow(n, w)
+			placed, err = evictDisconnected(rev, w).WithCount(ds.op.snapshot().Desired.Value, n).ShrinkUnhealthyFirst(n, w).Grow(n, w)
 			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errWaitTimeout) {
@@ -169,7 +169,7 @@ func plural(n int, noun string) string {
 // verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.targetRevision(r), ds.op.clusterState()
-	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
+	if !ds.hasDeployCount(rev.Value) {
 		return false, nil
 	}
 	return !slices.ContainsFunc(rev.Value.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
@@ -206,7 +206,10 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit); err != nil {
 		return err
 	}
-	r.SetText("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
+	if err := ds.catchUp(ctx, r); err != nil {
+		return err
+	}
+	r.SetText("%s ready (healthy and live for %s)", plural(len(ds.op.targetRevision(r).Value.Slots), "instance"), ds.minReady)
 	return nil
 }
 
@@ -243,7 +246,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	acks, err := ds.publisher.awaitPropagation(ctx, r)
-	if err != nil {
+	if err != nil || s.IsPool() {
 		return err
 	}
 	text := service.RouteText(route)
@@ -258,7 +261,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, route, err := desiredRoutes(s, r.Record.Subject)
-	return err == nil && s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route), err
+	return err == nil && s.Publishes(route), err
 }
 
 // finalize completes a deploy by recording the new revision and its traffic split in the catalog. It
@@ -269,7 +272,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !routetable.SameRouting(s.Routes.Value.Current, route) {
+	if !s.Publishes(route) {
 		if err := ds.publisher.publish(ctx, r, route); err != nil {
 			return err
 		}
@@ -283,9 +286,12 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
 	c.Value.HostNames = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
-	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), ds.op.snapshot().Desired.Value.Autoscaling
+	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
+	if c.Value.Autoscaling.Enabled() {
+		c.Value.Instances = s.Desired.Value.Instances
+	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
-	reportServing(r, c.Value)
+	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }

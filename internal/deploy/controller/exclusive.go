@@ -91,7 +91,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
-	changed := !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
+	changed := s.IsPool() || !routetable.SameRouting(s.Routes.Value.Current, s.AppliedRoute())
 	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
 		placed, err := h.restartPrimary(ctx, primary, reason)
 		if err != nil {
@@ -121,7 +121,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if queued := service.WithQueueing(s.AppliedRoute()); !routetable.SameRouting(s.Routes.Value.Current, queued) {
+	if queued := service.WithQueueing(s.AppliedRoute()); !s.Publishes(queued) {
 		if _, err := h.op.commit(ctx, useReservedSpace{}, h.publisher.routesWrite(s, queued, "", reason), requireUnchanged(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
 			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
@@ -133,7 +133,8 @@ func (h *handover) restartPrimary(ctx context.Context, primaryRevision, reason s
 		return none, err
 	}
 	s = h.op.snapshot()
-	rev, n := s.Revision(primaryRevision), s.EffectiveDesired().Instances
+	rev := s.Revision(primaryRevision)
+	n := s.InstanceCount(rev.Value)
 	placed, err := evictDisconnected(rev.Value, h.op.clusterState()).ShrinkUnhealthyFirst(n, h.op.clusterState()).Grow(n, h.op.clusterState())
 	if err != nil {
 		return none, err

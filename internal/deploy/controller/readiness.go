@@ -67,6 +67,9 @@ func newReadyTracker(minReady time.Duration, rev service.Revision, minRestartGen
 // predate restart request number minRestartGen are ignored.
 func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32, acceptWasReady bool) *readyTracker {
 	w := newReadyTracker(rd.minReady, rev, minRestartGen)
+	if !rev.Template.HasPort() {
+		return w // discovery does not track it, so its host's checks decide
+	}
 	w.unhealthyReasons = map[string]string{}
 	w.isHealthUnknown = func(instance string) bool {
 		v := rd.verdicts.Lookup(rev.Service, instance)
@@ -305,12 +308,15 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 // enough for a revision that already serves, because scaling and repair add the rest.
 func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.clusterState()
-	n := s.EffectiveDesired().Instances
+	rev := s.Revision(share.Revision).Value
+	n := rd.op.countForTraffic(rev, share.Percent)
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	rev := s.Revision(share.Revision).Value
 	if s.Catalog.Value.Serves(share.Revision) {
+		if n > s.InstanceCount(rev) {
+			return false // it is autoscaled, and its share grows
+		}
 		n = 1
 		if len(rev.SlotsOnPartitionedHosts(w)) > 0 {
 			return true

@@ -34,8 +34,22 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 	if base.GetDeleted() {
 		base = nil
 	}
-	current, desired := fieldMap(base), fieldMap(applyRequest(base, req))
-	if from, to := base.GetTemplate().GetContainer(), req.GetTemplate().GetContainer(); from.GetDigest() != "" &&
+	before := side{template: base.GetTemplate()}
+	if base != nil {
+		before.fields = Fields(base)
+	}
+	return compare(req.GetService(), before, side{Fields(applyRequest(base, req)), req.GetTemplate()}, showEnv)
+}
+
+// side is a workload's settings before or after a change. It is empty if the workload does not exist.
+type side struct {
+	fields   [][2]string
+	template *fairleadv1.Template
+}
+
+func compare(name string, before, after side, showEnv bool) []Difference {
+	current, desired := before.fieldMap(), after.fieldMap()
+	if from, to := before.template.GetContainer(), after.template.GetContainer(); from.GetDigest() != "" &&
 		to.GetDigest() == "" && from.GetImage() == to.GetImage() && !strings.Contains(to.GetImage(), "@") {
 		current["image digest"], desired["image digest"] = from.GetDigest(), "(the tag is resolved again)"
 	}
@@ -50,7 +64,7 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 		if !showEnv && strings.HasPrefix(field, "env ") {
 			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
 		}
-		out = append(out, Difference{req.GetService(), field, from, to})
+		out = append(out, Difference{name, field, from, to})
 	}
 	return out
 }
@@ -58,6 +72,13 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 // applyRequest returns the settings that the service would have after applying req to base.
 func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
+	instances := cmp.Or(req.GetInstances(), base.GetInstances())
+	if base == nil {
+		instances = cmp.Or(instances, 1)
+	}
+	if req.GetZeroInstances() {
+		instances = 0
+	}
 	if req.GetSetTraffic() {
 		traffic = slices.DeleteFunc(slices.Clone(req.GetTraffic()), func(t *fairleadv1.TrafficTarget) bool {
 			return t.GetRevision() != "" && t.GetPercent() == 0 && t.GetTag() == ""
@@ -66,25 +87,26 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 	if len(traffic) == 1 && proto.Equal(traffic[0], &fairleadv1.TrafficTarget{Percent: 100}) {
 		traffic = nil // the default: all traffic to the latest revision
 	}
+	scaling := req.GetAutoscaling()
+	if scaling == nil && req.GetInstances() == 0 && !req.GetZeroInstances() {
+		scaling = base.GetAutoscaling()
+	}
 	return &fairleadv1.Service{
 		Template: req.GetTemplate(), HostNames: req.GetHostNames(),
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
-		Instances: cmp.Or(req.GetInstances(), base.GetInstances(), 1), Traffic: traffic,
+		Instances: instances, Traffic: traffic, Autoscaling: scaling,
 	}
 }
 
-// fieldMap returns a service's settings as text by name, with one entry per environment variable.
-func fieldMap(s *fairleadv1.Service) map[string]string {
+// fieldMap returns the settings as text by name, with one entry per environment variable.
+func (s side) fieldMap() map[string]string {
 	out := map[string]string{}
-	if s == nil {
-		return out
-	}
-	for _, f := range Fields(s) {
+	for _, f := range s.fields {
 		out[f[0]] = f[1]
 	}
 	delete(out, "env")
 	delete(out, "image digest") // not known until the deploy
-	for k, v := range s.GetTemplate().GetEnv() {
+	for k, v := range s.template.GetEnv() {
 		out["env "+k] = cmp.Or(v, `""`)
 	}
 	return out
@@ -93,12 +115,17 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
+	a := servicepb.AutoscalingFromProto(s.GetAutoscaling())
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Container.Volumes), [][2]string{
-		{"instances", fmt.Sprint(s.GetInstances())},
+		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
+		{"target concurrency", textIfSet(a.TargetConcurrency)},
+		{"target backlog", textIfSet(a.TargetBacklog)},
+		{"idle timeout", textIfSet(a.IdleTimeout)},
 		{"host names", strings.Join(s.GetHostNames(), " ")},
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
 		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},
-		{"traffic", trafficText(s.GetTraffic())},
+		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
+		{"queue", t.Queue},
 		{"request group", t.Group},
 		{"handover", t.Handover},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},

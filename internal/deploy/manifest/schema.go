@@ -9,13 +9,21 @@ import (
 
 type schema = map[string]any
 
-// Schema returns the JSON Schema of a Service document. It covers the names and types of fields;
+// Schema returns the JSON Schema of a workload document. It covers the names and types of fields;
 // [Parse] also checks their values and how they combine.
 func Schema() ([]byte, error) {
 	definitions := schema{}
 	root := objectSchema(reflect.TypeFor[serviceDocument](), definitions)
+	addKind := func(kind string, document reflect.Type) {
+		root = schema{
+			"if":   schema{"properties": schema{"kind": schema{"const": kind}}, "required": []string{"kind"}},
+			"then": objectSchema(document, definitions), "else": root,
+		}
+	}
+	addKind("Job", reflect.TypeFor[jobDocument]())
+	addKind("WorkerPool", reflect.TypeFor[poolDocument]())
 	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
-	root["title"] = "Fairlead service manifest"
+	root["title"] = "Fairlead manifest"
 	text, err := json.MarshalIndent(root, "", "  ")
 	return append(text, '\n'), err
 }

@@ -38,12 +38,13 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.leader.Leading(), PendingStops: a.leader.PendingStops(name), Now: time.Now(),
 		Verdicts:      a.health.verdicts(name),
+		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
-	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() {
+	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -35,17 +36,19 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	}
 	out := &fairleadv1.GetStatusResponse{
 		Service:            name,
+		Kind:               string(d.Template.Kind),
 		Generation:         d.Generation,
 		ObservedGeneration: catalog.ObservedGeneration,
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
 		DesiredTraffic:     convertAll(d.Traffic, trafficTargetProto),
-		Pinned:             d.PinnedTrafficText() != "",
+		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool(),
 		Warm:               catalog.Warm,
 		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficShareProto),
 	}
+	out.Autoscaling, out.Scaling = servicepb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
@@ -59,7 +62,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	if err != nil {
 		return nil, err
 	}
-	out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	if !d.IsPool() {
+		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
+	}
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
@@ -68,6 +73,9 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Revisions = revisionsProto(revisions, catalog)
 	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways))
 	for _, r := range revisions {
+		if catalog.Serves(r.Name) {
+			out.Queue = r.Template.Queue
+		}
 		if catalog.Referenced(r.Name) {
 			limits = append(limits, service.LimitWarnings(r, cluster)...)
 		}

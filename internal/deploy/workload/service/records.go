@@ -118,6 +118,8 @@ type Revision struct {
 	Template   Template `json:"template"`
 	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
+	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.
+	AutoscaledCount int `json:"autoscaledCount,omitempty"`
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
 	// its host has persisted the command.
 	Leaving []Slot `json:"leaving,omitempty"`
@@ -247,7 +249,10 @@ type Gateway struct {
 	Joined    time.Time    `json:"joined"`
 }
 
-// AllHostNames returns the service's default host name followed by the declared ones.
+// AllHostNames returns the service's default host name followed by the declared ones. A pool has none.
 func (d Desired) AllHostNames() []string {
+	if d.IsPool() {
+		return nil
+	}
 	return append([]string{naming.LocalHost(d.Service)}, d.HostNames...)
 }
