@@ -46,6 +46,7 @@ var benchmarks = []benchmark{
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
+	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"commits", "store commit throughput", benchStoreCommits},
 }
 

@@ -12,7 +12,7 @@ integration=(
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns) ;;
-  bench) need=(gcc sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy "${containers[@]}") ;;
+  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 

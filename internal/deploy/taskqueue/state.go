@@ -387,6 +387,7 @@ func (s *state) publish(b Batch, digest string, now time.Time) (Receipt, error) 
 	}
 	// Keys are scoped to their publisher, so that one workload cannot suppress another's tasks.
 	key := fmt.Sprintf("%s/%x", b.Publisher, b.Key)
+	s.forgetKeys(now)
 	if k := s.keys[key]; k != nil && k.Digest == digest {
 		return Receipt{First: k.First, Count: len(b.Payloads), Duplicate: true}, nil
 	} else if k != nil {
@@ -410,12 +411,16 @@ func (s *state) publish(b Batch, digest string, now time.Time) (Receipt, error) 
 		k := &publishKey{Key: key, Digest: digest, First: receipt.First, At: now}
 		s.keys[key], s.keyOrder, s.dirtyKeys[key] = k, append(s.keyOrder, k), true
 	}
+	return receipt, nil
+}
+
+// forgetKeys drops the idempotency keys that are too old or too many.
+func (s *state) forgetKeys(now time.Time) {
 	for len(s.keyOrder) > maxKeys || len(s.keyOrder) > 0 && now.Sub(s.keyOrder[0].At) > keyRetention {
 		s.dirtyKeys[s.keyOrder[0].Key] = true
 		delete(s.keys, s.keyOrder[0].Key)
 		s.keyOrder = s.keyOrder[1:]
 	}
-	return receipt, nil
 }
 
 func inRun(run string, from int64) func(*segment) bool {
