@@ -7,6 +7,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // endpointStats holds the client's own observations of an instance, and is carried across views by
@@ -54,3 +55,6 @@ func (s *endpointStats) flush() *pb.InstanceOutcomes {
 	s.recent = s.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
 	return r
 }
+
+// isActivator reports whether the endpoint is a gateway, which reports the requests that it receives.
+func (s *endpointStats) isActivator() bool { return view.Endpoint{ID: s.id}.IsActivator() }

@@ -67,11 +67,13 @@ func (a *autoscaler) scaleAll(ctx context.Context) {
 			continue
 		}
 		demand := a.cluster.demand.measure(s)
+		a.cluster.idle.observe(s.Service, demand)
 		for _, rev := range s.ActiveRevisions() {
 			active[rev.Value.UID] = true
 			a.act(ctx, s, rev, a.decide(s, rev.Value, demand, cluster), cluster)
 		}
 	}
+	a.cluster.idle.prune()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	maps.DeleteFunc(a.revisions, func(uid string, _ *revisionScaling) bool { return !active[uid] })
