@@ -204,6 +204,10 @@ func New(c Config) *API {
 		},
 	}
 	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
+	writer.EnsureQueue = func(ctx context.Context, name string) error {
+		_, err := c.Queues.Ensure(ctx, taskqueue.Spec{Name: name})
+		return err
+	}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
@@ -216,7 +220,7 @@ func New(c Config) *API {
 		views: c.Views, health: health, access: access,
 	}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
-	a.queues = &queueAPI{queues: c.Queues, log: a.log}
+	a.queues = &queueAPI{queues: c.Queues, writer: writer, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,

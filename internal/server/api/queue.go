@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -21,6 +22,7 @@ import (
 // queueAPI implements QueueAPIService.
 type queueAPI struct {
 	queues *taskqueue.Manager
+	writer *desired.Writer
 	log    *slog.Logger
 }
 
@@ -85,18 +87,21 @@ func (a *queueAPI) ListQueues(ctx context.Context, _ *connect.Request[fairleadv1
 	return respond(out, err)
 }
 
-// DeleteQueue deletes a user's queue.
+// DeleteQueue deletes a user's queue, unless a pool uses it.
 func (a *queueAPI) DeleteQueue(ctx context.Context, req *connect.Request[fairleadv1.DeleteQueueRequest]) (*connect.Response[fairleadv1.DeleteQueueResponse], error) {
 	ref := taskqueue.Ref{Name: req.Msg.GetName()}
 	if err := taskqueue.CheckUserQueue(ref.Name); err != nil {
 		return nil, err
 	}
-	var err error
-	if !req.Msg.GetForce() {
-		err = a.queues.DeleteIfEmpty(ctx, ref)
-	} else if _, err = a.queues.Get(ctx, ref); !errors.Is(err, errcode.NotFound) {
-		err = a.queues.Delete(ctx, ref)
-	}
+	err := a.writer.IfQueueUnused(ctx, ref.Name, func() error {
+		if !req.Msg.GetForce() {
+			return a.queues.DeleteIfEmpty(ctx, ref)
+		}
+		if _, err := a.queues.Get(ctx, ref); errors.Is(err, errcode.NotFound) {
+			return err
+		}
+		return a.queues.Delete(ctx, ref)
+	})
 	if err == nil {
 		a.log.Info("deleted a queue", "queue", ref.Name, "by", authenticatedName(ctx))
 	}
