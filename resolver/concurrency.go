@@ -22,10 +22,16 @@ func (sb *serviceBalancer) sampleLoads() (loads []*pb.RevisionLoad) {
 	for _, revision := range sb.busyRevisions {
 		inFlight[revision] = 0
 	}
-	for _, m := range sb.endpoints {
-		if n := m.inflight.Load(); n > 0 && m.Revision != "" {
-			inFlight[m.Revision] += n
+	count := func(s *endpointStats, revision string) {
+		if n := s.inflight.Load(); n > 0 && revision != "" && !s.isActivator() {
+			inFlight[revision] += n
 		}
+	}
+	for _, m := range sb.endpoints {
+		count(m.endpointStats, m.Revision)
+	}
+	for _, m := range sb.removedStats { // such a request keeps a service from going to sleep
+		count(m.endpointStats, m.revision)
 	}
 	sb.busyRevisions = sb.busyRevisions[:0]
 	for revision, n := range inFlight {

@@ -32,9 +32,15 @@ type serviceBalancer struct {
 
 	mu            sync.Mutex
 	view          *view.Service
-	endpoints     []*lbEndpoint             // in rotation, sorted by ID
-	removedStats  map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
-	busyRevisions []string                  // those that had requests in flight at the last sample
+	endpoints     []*lbEndpoint              // in rotation, sorted by ID
+	removedStats  map[string]removedEndpoint // keyed by instance ID; retained until all requests are reported
+	busyRevisions []string                   // those that had requests in flight at the last sample
+}
+
+// removedEndpoint is what remains of an endpoint that has left the rotation.
+type removedEndpoint struct {
+	*endpointStats
+	revision string
 }
 
 // newServiceBalancer returns the balancer for one service. clock must return the time since Open.
@@ -43,7 +49,7 @@ type serviceBalancer struct {
 func newServiceBalancer(service string, cfg *Config, requests *requestCounters, clock func() time.Duration, requestRebuild func(), emit func(Event)) *serviceBalancer {
 	p := &serviceBalancer{
 		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
-		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]*endpointStats{},
+		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]removedEndpoint{},
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
 		for _, a := range addresses {
@@ -141,7 +147,7 @@ func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 			continue
 		}
 		for len(before) > 0 && before[0].ID < e.ID {
-			sb.saveRemovedStats(before[0].endpointStats)
+			sb.saveRemovedStats(before[0])
 			before = before[1:]
 		}
 		m := &storage[len(out)]
@@ -157,7 +163,7 @@ func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 		out = append(out, m)
 	}
 	for _, m := range before {
-		sb.saveRemovedStats(m.endpointStats)
+		sb.saveRemovedStats(m)
 	}
 	setEffectiveWeights(v, out)
 	return out
@@ -165,18 +171,18 @@ func (sb *serviceBalancer) buildEndpointsLocked(v *view.Service) []*lbEndpoint {
 
 // restoreOrCreateStats returns the statistics saved when the instance was removed, or new ones.
 func (sb *serviceBalancer) restoreOrCreateStats(id string) *endpointStats {
-	if n := sb.removedStats[id]; n != nil {
+	if n, ok := sb.removedStats[id]; ok {
 		delete(sb.removedStats, id)
-		return n
+		return n.endpointStats
 	}
 	return &endpointStats{id: id}
 }
 
 // saveRemovedStats keeps the statistics of an endpoint that left the rotation. This lets its last
 // requests be reported, and keeps it ejected if it comes back.
-func (sb *serviceBalancer) saveRemovedStats(stats *endpointStats) {
-	if stats.id != "" {
-		sb.removedStats[stats.id] = stats
+func (sb *serviceBalancer) saveRemovedStats(m *lbEndpoint) {
+	if m.id != "" {
+		sb.removedStats[m.id] = removedEndpoint{m.endpointStats, m.Revision}
 	}
 }
 
@@ -194,7 +200,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
 		sb.requests.good.Add(uint64(r.GetOk()))
 		sb.requests.failed.Add(uint64(r.GetFailed()))
-		if n.id != "" {
+		if n.id != "" && !n.isActivator() {
 			outcomes = append(outcomes, r)
 		}
 		return true
@@ -203,7 +209,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 		flush(m.endpointStats)
 	}
 	for id, n := range sb.removedStats {
-		if !flush(n) && n.inflight.Load() == 0 && (!n.ejected.Load() || uptime >= n.ejectedUntil) {
+		if !flush(n.endpointStats) && n.inflight.Load() == 0 && (!n.ejected.Load() || uptime >= n.ejectedUntil) {
 			delete(sb.removedStats, id)
 		}
 	}

@@ -37,8 +37,8 @@ type client struct {
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
-	queues   fairleadv1connect.QueueAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
+	queues   fairleadv1connect.QueueAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
@@ -120,8 +120,8 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
-		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
+		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
 		close:                     t.CloseIdleConnections,
 	}

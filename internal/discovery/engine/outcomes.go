@@ -110,6 +110,9 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 		if x.service != last {
 			allowed := t.eval.AllowedCallers(x.service)
 			last, denied = x.service, len(allowed) > 0 && authz.Check(r.identity, x.service, allowed) != nil
+			if !denied {
+				t.services.get(x.service).lastRequest = time.Now()
+			}
 		}
 		if denied {
 			forbidden++
@@ -170,9 +173,13 @@ func (r *RelayReceiver) Submit(m outcome.MergedBatch) bool {
 		return false
 	}
 	rows := make([]evidence.MergedOutcomes, len(m.Instances))
+	last := ""
 	t.mu.Lock()
 	for i, o := range m.Instances {
-		numericID, _ := t.reg.NumericID(o.Instance)
+		numericID, service := t.reg.NumericID(o.Instance)
+		if service != last {
+			last, t.services.get(service).lastRequest = service, time.Now()
+		}
 		if isFailing(o.OK, o.Failed) {
 			t.latency.recordFailure(numericID, time.Now())
 		}
