@@ -119,6 +119,7 @@ func (c *controlRole) wireComponents() {
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
+	deploy.Backlog = c.queues.Backlog
 	c.deploy = controller.New(c.elector, deploy)
 	c.drills = drill.NewRunner(drill.Config{
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
