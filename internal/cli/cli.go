@@ -53,8 +53,6 @@ type commands struct {
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
-	Pool     poolCmd     `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
-	Job      jobCmd      `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
 	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
 	Schema   schemaCmd   `cmd:"" minor:"" group:"Deploy" help:"Print the JSON Schema of manifests."`
@@ -66,6 +64,9 @@ type commands struct {
 	Abort    abortCmd    `cmd:"" group:"Deploy" help:"Cancel and undo a rollout, or discard a failed release."`
 	Delete   deleteCmd   `cmd:"" group:"Deploy" help:"Stop and delete a service."`
 
+	Job  jobCmd  `cmd:"" group:"Deploy" help:"Run tasks to completion, on request or on a schedule."`
+	Pool poolCmd `cmd:"" group:"Deploy" help:"Deploy and manage worker pools, which have no port."`
+
 	Get       getCmd       `cmd:"" group:"Inspect" help:"List services, or show one service's configuration."`
 	Status    statusCmd    `cmd:"" group:"Inspect" help:"Show a service's rollout, traffic and instances."`
 	Explain   explainCmd   `cmd:"" group:"Inspect" help:"Diagnose a service or an instance."`
@@ -76,6 +77,7 @@ type commands struct {
 
 	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
 	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
+	Queue     queueCmd     `cmd:"" group:"Manage" help:"Publish and inspect the tasks that worker pools run."`
 	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
 	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
@@ -161,7 +163,7 @@ func Run(ctx context.Context, env Env) int {
 	if len(env.Args) == 0 {
 		env.Args = []string{"--help"}
 	}
-	kctx, err := parser.Parse(env.Args)
+	kctx, err := parser.Parse(renamePayloadFlag(env.Args))
 	if exited >= 0 { // --help or --version
 		return exited
 	}
@@ -297,7 +299,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "gateway": "gateways", "host": "hosts", "job": "job list"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

@@ -38,6 +38,7 @@ type client struct {
 	fairleadv1connect.DiscoveryAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
+	queues   fairleadv1connect.QueueAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
@@ -120,6 +121,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
+		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),
 		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
 		close:                     t.CloseIdleConnections,
 	}
