@@ -36,6 +36,7 @@ var benchmarks = []benchmark{
 	{"rollback", "rollback latency to a warm revision", benchRollback},
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
+	{"wake", "first request to a service that is scaled to zero", benchWake},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelayMemory},
