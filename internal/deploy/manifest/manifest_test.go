@@ -88,8 +88,9 @@ func TestParse_CloudRunService(t *testing.T) {
 	if d := cmp.Diff(want, got, cmp.AllowUnexported(Service{}), cmpopts.EquateEmpty()); d != "" {
 		t.Error(d)
 	}
-	if len(problems) > 0 {
-		t.Errorf("problems = %v, want none", problems)
+	warnings := []Problem{{Line: 3, Reason: Unauthenticated}, {Line: 19, Reason: NoEffect}}
+	if d := cmp.Diff(warnings, problems, cmpopts.IgnoreFields(Problem{}, "Path", "Message")); d != "" {
+		t.Error(d)
 	}
 }
 
