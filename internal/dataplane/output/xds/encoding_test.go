@@ -21,7 +21,7 @@ func TestAppendEndpoint_MatchesGeneratedTypes(t *testing.T) {
 		}
 		e.HostIdentifier = &endpointv3.LbEndpoint_Endpoint{Endpoint: &endpointv3.Endpoint{Address: addressProto(address)}}
 		want.LbEndpoints = append(want.LbEndpoints, e)
-		encoded = appendEndpoint(encoded, address, state)
+		encoded = appendEndpoint(encoded, address, "", state)
 	}
 	if err := proto.Unmarshal(encoded, &got); err != nil || !proto.Equal(&got, &want) {
 		t.Errorf("got %v, %v; want %v", &got, err, &want)
