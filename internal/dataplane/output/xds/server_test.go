@@ -510,6 +510,9 @@ func TestLoadReports(t *testing.T) {
 					tt.want.Workload, tt.want.Sequence = "web", 1
 					want = append(want, tt.want)
 				}
+				if len(tt.want.GetLoads()) > 0 { // requests in flight are followed by one report of zero
+					want = append(want, &pb.ReportOutcomesRequest{Workload: "web", Sequence: 2, Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1"}}})
+				}
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				if diff := cmp.Diff(want, c.reports, protocmp.Transform()); diff != "" {
