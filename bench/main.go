@@ -34,6 +34,8 @@ var benchmarks = []benchmark{
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
+	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
 	{"wake", "first request to a service that is scaled to zero", benchWake},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
@@ -46,6 +48,7 @@ var benchmarks = []benchmark{
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
+	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"commits", "store commit throughput", benchStoreCommits},
 }
 

@@ -10,12 +10,13 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
 type getCmd struct {
-	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list all services."`
+	Name     string   `arg:"" optional:"" noun:"service" help:"Name of the service or job. Omit it to list all services."`
 	ShowEnv  bool     `name:"show-env" help:"Show the values of environment variables."`
 	Selector []string `short:"l" name:"selector" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
 }
@@ -112,7 +113,7 @@ func (inv *invocation) listServices(cl *client, terms []string) error {
 // printService prints a service's desired state.
 func (p *printer) printService(s *fairleadv1.Service) {
 	rows := append([][2]string{
-		{"service", s.GetService()},
+		{service.WorkloadKind(s.GetTemplate().GetKind()).Noun(), s.GetService()},
 		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetUpdatedBy()), formatTime(s.GetUpdatedAt()))},
 	}, manifest.Fields(s)...)
 	if s.GetDeleted() {

@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
@@ -117,6 +118,8 @@ func (c *controlRole) wireComponents() {
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
+	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
+	deploy.Backlog = c.queues.Backlog
 	c.deploy = controller.New(c.elector, deploy)
 	c.drills = drill.NewRunner(drill.Config{
 		Leader: c.elector, Store: c.store, Views: c.views, Gateways: c.gateways.States, Hosts: c.hosts.States,
@@ -124,9 +127,9 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
-		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
+		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Store: c.store, Discovery: c.discovery, Queues: c.queues},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),

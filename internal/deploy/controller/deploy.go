@@ -246,7 +246,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	acks, err := ds.publisher.awaitPropagation(ctx, r)
-	if err != nil {
+	if err != nil || s.IsPool() {
 		return err
 	}
 	text := service.RouteText(route)
@@ -261,7 +261,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, route, err := desiredRoutes(s, r.Record.Subject)
-	return err == nil && s.Routes.Exists() && routetable.SameRouting(s.Routes.Value.Current, route), err
+	return err == nil && s.Publishes(route), err
 }
 
 // finalize completes a deploy by recording the new revision and its traffic split in the catalog. It
@@ -272,7 +272,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	if !routetable.SameRouting(s.Routes.Value.Current, route) {
+	if !s.Publishes(route) {
 		if err := ds.publisher.publish(ctx, r, route); err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 		c.Value.Instances = s.Desired.Value.Instances
 	}
 	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
-	reportServing(r, c.Value)
+	reportServing(r, c.Value, s.Desired.Value.Template.Kind)
 	r.Stage(putRevision(rev), putCatalog(c), requireUnchanged(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }

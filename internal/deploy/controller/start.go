@@ -162,7 +162,10 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 
 // sendAssignmentsAt is like sendAssignments, and also moves the slots to a sleep generation.
 func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration, sleep fleet.SleepGeneration) error {
-	hostNames := st.op.snapshot().ProbeHostNames()
+	var hostNames []string
+	if rev.Template.HasPort() {
+		hostNames = st.op.snapshot().ProbeHostNames()
+	}
 	return forEachParallel(slots, func(s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)
 		a.ProbeHostNames, a.Sleep = hostNames, sleep

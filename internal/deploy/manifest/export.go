@@ -21,6 +21,9 @@ import (
 // programs appear as digests.
 func Export(w io.Writer, s *fairleadv1.Service) error {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
+	if t.Kind == service.PoolWorkload {
+		return exportPool(w, s, t)
+	}
 	doc := serviceDocument{
 		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
 		Fairlead: fairleadSpec{
@@ -34,12 +37,20 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 		Spec:     exportRevision(t),
 	}
+	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
+		doc.Fairlead.Instances = 0
+		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
+	}
 	for _, target := range s.GetTraffic() {
 		doc.Spec.Traffic = append(doc.Spec.Traffic, trafficTarget{
 			RevisionName: target.GetRevision(), LatestRevision: nilIfZero(target.GetRevision() == ""),
 			Percent: int(target.GetPercent()), Tag: target.GetTag(),
 		})
 	}
+	return writeDocument(w, doc)
+}
+
+func writeDocument(w io.Writer, doc any) error {
 	encoder := yaml.NewEncoder(w)
 	encoder.SetIndent(2)
 	return cmp.Or(encoder.Encode(encode(reflect.ValueOf(doc))), encoder.Close())

@@ -48,12 +48,15 @@ type cluster struct {
 	gateways     *gatewaytest.Sim
 	caller       *gatewaytest.Caller // sends requests through gateways
 	clients      *clients            // pick instances from views
+	demand       fixedDemand
 	points       *crashpoints.PlanInjector
 	traffic      sleepTraffic
+	sleeps       bool // traffic replaces demand
 	writes       int
 	restartDelay time.Duration // from a crash until the next controller starts
 	starts       int
 	discovery    bool            // run the discovery engine with the controller
+	pool         bool            // the workload is a worker pool
 	partitioned  bool            // gateway g2 is unreachable
 	misreported  map[string]bool // gateways whose reports have injected faults
 	current      *replica
@@ -96,20 +99,20 @@ type replica struct {
 // newCluster returns a cluster with its first controller started. The caller must close it.
 func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o operation) *cluster {
 	w := &cluster{
-		t: t, store: s, points: points, discovery: o.discovery, log: &syncBuffer{}, closed: make(chan struct{}),
+		t: t, store: s, points: points, discovery: o.discovery, pool: o.pool, log: &syncBuffer{}, closed: make(chan struct{}),
 		hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}
 	maxQueueWait := time.Second
 	if o.sleeps {
-		maxQueueWait += readyAfter
+		w.sleeps, maxQueueWait = true, maxQueueWait+readyAfter
 		w.gateways.Gateway("g1").SetConnectedHosts("a", "b")
 	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
 		Service: name, MaxQueueWait: maxQueueWait, Exclusive: o.exclusive, DowntimeAllowed: func() bool { return o.unserved },
 		OnViolation: func(desc string) { fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), desc) },
 	})
-	w.clients = newClients(w)
+	w.clients, w.demand.w = newClients(w), w
 	w.hosts.SetObserver(w.clients)
 	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
 	w.start()
@@ -149,8 +152,11 @@ func (w *cluster) start() {
 	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
-		RollbackWindow: rollbackWindow, Requests: &w.traffic,
+		RollbackWindow: rollbackWindow, Requests: &w.demand,
 		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+	}
+	if w.sleeps {
+		cfg.Requests = &w.traffic
 	}
 	runEngine := func(context.Context, *leader.Term) {}
 	if w.discovery {
