@@ -113,6 +113,7 @@ func (c *controlRole) wireComponents() {
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
+		Requests:    c.discovery,
 		MinReady:    c.opts.MinReady, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
@@ -120,6 +121,7 @@ func (c *controlRole) wireComponents() {
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
+	deploy.Backlog = c.queues.Backlog
 	c.deploy = controller.New(c.elector, deploy)
 	c.jobs = jobcontroller.New(c.elector, jobcontroller.Config{
 		Queues: c.queues, Hosts: deploy.Hosts, HostStates: c.hosts.CachedLister().States, Placer: c.deploy,
@@ -131,9 +133,9 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
-		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets,
+		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Store: c.store, Discovery: c.discovery},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),

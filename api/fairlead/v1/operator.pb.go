@@ -1019,7 +1019,8 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
+	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved. A service that is
+	// ready has the reason ScaledToZero while it sleeps.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the next four counts.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`
@@ -1564,7 +1565,7 @@ type GetStatusResponse struct {
 	Health *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
 	// The host names whose certificates are valid or being obtained. Problems are listed in alerts.
 	Certificates []*Condition `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
-	// The autoscaling settings in effect. Unset if the count is fixed.
+	// The requested autoscaling settings. Unset if the count is fixed.
 	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	// The reason for the instance count of each autoscaled revision.
 	Scaling       []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -23,11 +24,15 @@ type cluster struct {
 	gateways       Gateways
 	callers        Callers
 	verdicts       Verdicts
+	demand         demandMeter
 	rollbackWindow time.Duration
 
 	termStart time.Time           // when this replica became the leader
 	placing   *semaphore.Weighted // held while committing a placement that reserves memory
 	kills     killCounters
+	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
+	gatewaySeen atomic.Int64
+	idle        idleClocks
 }
 
 // clusterState returns the current runtime state of the cluster.
@@ -46,6 +51,8 @@ func (c *cluster) clusterState() *service.ClusterState {
 			return c.timers.retryDue(r, c.cache.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
 		Reservations:       sync.OnceValue(c.cache.reservations),
+		Demand:             c.demand.measure,
+		RecentlyScaled:     c.timers.recentlyScaled,
 		CannotResumeReason: cannotResumeReason,
 		UnusedDuration:     c.timers.unusedFor,
 		StrayDuration:      c.timers.strayFor,
@@ -67,6 +74,7 @@ func (c *cluster) clusterState() *service.ClusterState {
 		return !v.Ready || v.NoEvidence
 	}
 	w.Shortage = func(name string) error { return c.cache.snapshot(name).Shortage(w) }
+	w.IdleFor, w.ActivatorProblem = c.idleFor, c.activatorCheck(w.Gateways)
 	unhealthy := sync.OnceValue(w.UnhealthyHosts)
 	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
 	w.GatewayByHost = c.timers.refreshHostContacts(w.Gateways)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -156,13 +157,18 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 }
 
 func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
+	return st.sendAssignmentsAt(ctx, r, rev, slots, minReady, st.op.snapshot().Catalog.Value.Sleep.Wake())
+}
+
+// sendAssignmentsAt is like sendAssignments, and also moves the slots to a sleep generation.
+func (st *starter) sendAssignmentsAt(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration, sleep fleet.SleepGeneration) error {
 	var hostNames []string
 	if rev.Template.HasPort() {
 		hostNames = st.op.snapshot().ProbeHostNames()
 	}
 	return forEachParallel(slots, func(s service.Slot) error {
 		a := rev.Assignment(s.ID, minReady)
-		a.ProbeHostNames = hostNames
+		a.ProbeHostNames, a.Sleep = hostNames, sleep
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
 			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, a)
 		})
@@ -232,7 +238,7 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 		if pr.readiness.hasCapacity(p) {
 			continue
 		}
-		if err := pr.restartRevision(ctx, r, p.Revision); err != nil {
+		if err := pr.restartRevision(ctx, r, p.Revision, service.PercentOf(shares, p.Revision)); err != nil {
 			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
 		}
 		started++
@@ -240,14 +246,16 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 	return started, nil
 }
 
-// restartRevision starts instances of an existing revision and waits until they are ready.
-func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string) error {
+// restartRevision starts instances of an existing revision for percent of the traffic, and waits until
+// they are ready.
+func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string, percent int) error {
 	s := pr.op.snapshot()
-	rev, n := s.Revision(name), s.EffectiveDesired().Instances
+	rev := s.Revision(name)
 	if !rev.Exists() {
 		return fmt.Errorf("revision %s does not exist", name)
 	}
-	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
+	n := pr.op.countForTraffic(rev.Value, percent)
+	placed, err := evictDisconnected(rev.Value, pr.op.clusterState()).WithCount(s.EffectiveDesired(), n).ShrinkUnhealthyFirst(n, pr.op.clusterState()).Grow(n, pr.op.clusterState())
 	if err != nil {
 		return err
 	}

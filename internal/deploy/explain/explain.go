@@ -20,6 +20,7 @@ type Input struct {
 	Verdicts      map[string]service.InstanceHealth // by instance ID
 	IsLeader      bool                              // whether hosts and gateways report to this replica
 	PendingStops  []service.PendingStop             // instance stops that are waiting for clients
+	Scaling       alert.List                        // the reasons for autoscaled instance counts
 	ServiceAlerts alert.List                        // most severe first
 	ClientAlerts  alert.List                        // clients that are denied or that rejected an update
 	OtherAlerts   alert.List                        // alerts about instance health and the whole cluster
@@ -47,9 +48,11 @@ func Explain(input Input) Report {
 		{"rollout", e.describeSagas()},
 		{"applied", e.describeCatalog()},
 		{"queue", e.describePoolQueue()},
+		{"scaling", e.Scaling},
 		{"routes", append(e.describePublishedRoutes(), e.describeRequestQueues()...)},
 		{"gateways", e.describeGateways()},
 		{"processes", e.describeProcesses()},
+		{"sleep", e.describeSleep()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
 		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
@@ -139,9 +142,19 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
+	case e.Health.Dormant > 0 && len(e.describeSleep()) > 0:
+		return e.describeSleep()[0].Append(" Traffic: {traffic}.", e.formatAppliedTraffic())
 	}
 	if e.stored.IsPool() {
 		return a.Append(" Active revision: {revision} ({healthy}/{desired} healthy).", e.activeRevision(), e.Health.Healthy, e.Health.Desired())
 	}
 	return a.Append(" Traffic: {traffic} ({healthy}/{desired} healthy).", e.formatAppliedTraffic(), e.Health.Healthy, e.Health.Desired())
+}
+
+// describeSleep explains why a service that may scale to zero is asleep or awake.
+func (e *explainer) describeSleep() alert.List {
+	if c, ok := e.stored.SleepCondition(e.cluster); ok && e.IsLeader {
+		return alert.List{c}
+	}
+	return nil
 }

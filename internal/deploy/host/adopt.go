@@ -14,6 +14,7 @@ func (sv *supervisor) adoptInstances(corruptSlots map[string]bool) error {
 		return err
 	}
 	sv.addMissingSlots(inferSlots(found, corruptSlots))
+	sv.restoreWakeUps(found)
 	known := map[string]bool{} // instance IDs
 	for _, f := range found {
 		known[f.rec.ID] = true
@@ -92,7 +93,11 @@ func (sv *supervisor) adoptExited(f foundInstance) (err error) {
 	if !ranSinceBoot && !taskRan || s == nil {
 		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
 		sv.mu.Unlock()
-		sv.removeInstanceFiles(sv.launcher.newInstance(r))
+		inst := sv.launcher.newInstance(r)
+		inst.adopted = true
+		sv.launcher.queues.Add(inst.queueCaller())
+		sv.launcher.queues.Exited(r.ID, s == nil, "the worker exited while its host was down")
+		sv.removeInstanceFiles(inst)
 		return nil
 	}
 	inst := sv.addAdoptedLocked(s, f)
@@ -107,6 +112,7 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst.proc, inst.adopted = f.proc, true
 	inst.wasLive = f.rec.Announced
 	sv.renewTokenLocked(inst, s.rec.Assignment)
+	sv.launcher.queues.Add(inst.queueCaller())
 	sv.instances[f.rec.ID] = inst
 	s.instances = append(s.instances, inst)
 	if s.wantsLocked(f.rec.Assignment) {
@@ -118,5 +124,5 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 // wantsLocked reports whether an instance that was started for a should still run in the slot.
 func (s *slot) wantsLocked(a service.Assignment) bool {
 	current := s.rec.Assignment
-	return s.rec.Stop == nil && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
+	return s.rec.Stop == nil && !s.asleep() && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
@@ -181,7 +182,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
 		Template: servicepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
-		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(),
+		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),
@@ -232,6 +233,14 @@ func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelec
 	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
 	resp, err := pb.NewHostControlServiceClient(conn).FetchSecret(ctx, req)
 	return resp.GetValues(), errcode.FromGRPC(err)
+}
+
+// queueClient returns a client of the leader's queues, or nil between sessions.
+func (c *controlClient) queueClient() pb.QueueWorkerServiceClient {
+	if conn := c.leaderConn.Load(); conn != nil {
+		return pb.NewQueueWorkerServiceClient(conn)
+	}
+	return nil
 }
 
 // pullCredentials returns the Docker config.json file in the latest version of a pull secret.

@@ -19,6 +19,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	if inst.hasPort() {
 		sv.credits.Withdraw(inst.rec.ID, drain)
 	}
+	sv.launcher.queues.Drain(inst.rec.ID)
 	sv.pending.markChangedLocked(inst)
 }
 
@@ -56,6 +57,9 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 		if sv.exceedsDrainLimit(inst) {
 			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", inst.rec.ID, "revisions", maxDrainingRevisions)
 			return true
+		}
+		if sv.drainsForSleep(inst) {
+			deadline = time.Now().Add(drainTimeout(inst))
 		}
 		if !time.Now().Before(deadline) {
 			return false

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host/queueproxy"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/secrets"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -23,6 +24,7 @@ const exitLogLines = 20
 //	starting → live ⇄ unhealthy
 //	any of those → draining → exited
 //	any of those → exited (unexpected exit)
+//	exited → dormant (the slot sleeps)
 type instance struct {
 	rec      instanceRecord
 	addr     netip.AddrPort
@@ -45,12 +47,13 @@ type instance struct {
 	detail        string // explains state, for display
 	lastLines     []string
 	selfReport    fleet.SelfReport
-	liveSince     time.Time        // zero means not live
-	lastLiveFor   time.Duration    // length of the last live period
-	failedCheck   fleet.ExitReason // why it must be replaced, if it must
-	exitReason    fleet.ExitReason // of this process once it has exited, and until then of the previous one
-	earlyExits    int              // copied from the slot
-	hostError     bool             // the launch failed because of the host, not the program
+	liveSince     time.Time             // zero means not live
+	lastLiveFor   time.Duration         // length of the last live period
+	failedCheck   fleet.ExitReason      // why it must be replaced, if it must
+	exitReason    fleet.ExitReason      // of this process once it has exited, and until then of the previous one
+	earlyExits    int                   // copied from the slot
+	hostError     bool                  // the launch failed because of the host, not the program
+	sleep         fleet.SleepGeneration // copied from the slot
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it
 	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping
@@ -58,7 +61,7 @@ type instance struct {
 
 func (inst *instance) slotID() string { return inst.rec.Assignment.Slot }
 
-func (inst *instance) running() bool { return inst.state != fleet.InstanceExited }
+func (inst *instance) running() bool { return inst.state.HasProcess() }
 
 // hasPort reports whether the instance receives requests. Gateways never learn of the others.
 func (inst *instance) hasPort() bool { return inst.rec.Assignment.Template.HasPort() }
@@ -118,6 +121,8 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	liveFor := inst.liveFor()
 	inst.liveSince = time.Time{}
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
+	planned := inst.stopping && inst.exitReason == ""
+	sv.launcher.queues.Exited(inst.rec.ID, planned, "the worker exited: "+inst.redactor.Redact(inst.detail))
 	close(inst.done)
 	sv.pending.markChangedLocked(inst)
 	if inst.rec.Assignment.RunsTasks() {
@@ -128,6 +133,7 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 			s.reservePortLocked(inst)
 		}
 		s.recordExitLocked(inst, liveFor, sv.cfg.Timing)
+		sv.updateSleepLocked(s)
 	}
 	sv.log.Info("instance exited", "instance", inst.rec.ID, "slot", inst.slotID(), "status", status, "live_for", liveFor)
 }
@@ -179,6 +185,11 @@ func (sv *supervisor) renewTokenLocked(inst *instance, a service.Assignment) {
 		inst.renewedToken.Store(&a.Token)
 		sv.pending.markChangedLocked(inst)
 	}
+}
+
+func (inst *instance) queueCaller() queueproxy.Instance {
+	a := &inst.rec.Assignment
+	return queueproxy.Instance{ID: inst.rec.ID, Workload: a.Service, Queue: a.Template.Queue, Token: inst.assignmentToken, Adopted: inst.adopted}
 }
 
 func (inst *instance) instanceLog() logs.InstanceLog {

@@ -21,6 +21,9 @@ import (
 // programs appear as digests.
 func Export(w io.Writer, s *fairleadv1.Service) error {
 	t := servicepb.TemplateFromProto(s.GetTemplate())
+	if t.Kind == service.PoolWorkload {
+		return exportPool(w, s, t)
+	}
 	doc := serviceDocument{
 		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
 		Fairlead: fairleadSpec{
@@ -33,6 +36,10 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 	doc.Spec.Template = revisionTemplate{
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: t.Metadata.Annotations},
 		Spec:     exportRevision(t),
+	}
+	if a := servicepb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
+		doc.Fairlead.Instances = 0
+		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(t.Metadata.Annotations, a)
 	}
 	for _, target := range s.GetTraffic() {
 		doc.Spec.Traffic = append(doc.Spec.Traffic, trafficTarget{

@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -59,6 +60,8 @@ type Deployments interface {
 	// ViewAttributes returns a with the protocol, labels and gateways of the service, if it is
 	// deployed. A change in the service advances the sequence that Routes returns.
 	ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes
+	// Activators returns those of the gateways' listeners that can wake the service.
+	Activators(service string, gateways routing.GatewayListeners) []string
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.
@@ -133,6 +136,8 @@ type Config struct {
 // Engine tracks instances, evaluates their health and publishes views. It is active only while this
 // control-plane replica is the leader. It is safe for concurrent use.
 type Engine struct {
+	lastStream atomic.Uint64 // numbers the outcome streams
+
 	cfg Config
 	log *slog.Logger
 

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -59,6 +60,8 @@ type Leader interface {
 	AssessHosts(*service.ClusterState)
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
+	// ScalingReasons explains the instance count of each autoscaled revision.
+	ScalingReasons(service string) []alert.Alert
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
 	// RetireHost removes a host and commits writes in the same transaction.
@@ -72,6 +75,7 @@ type Config struct {
 	Store     store.Store
 	Bucket    bucket.Bucket
 	Secrets   *secret.Store
+	Queues    *taskqueue.Manager
 	Hosts     state.HostLister
 	Gateways  state.GatewayLister
 	Logs      Logs
@@ -171,6 +175,7 @@ type API struct {
 	services  *serviceAPI
 	jobs      *jobAPI
 	secrets   *secretAPI
+	queues    *queueAPI
 	exposures *exposureAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
@@ -202,6 +207,10 @@ func New(c Config) *API {
 		},
 	}
 	writer := &desired.Writer{Store: c.Store, State: reader, Artifacts: a.Artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
+	writer.EnsureQueue = func(ctx context.Context, name string) error {
+		_, err := c.Queues.Ensure(ctx, taskqueue.Spec{Name: name})
+		return err
+	}
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
@@ -215,6 +224,7 @@ func New(c Config) *API {
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
+	a.queues = &queueAPI{queues: c.Queues, writer: writer, log: a.log}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,
@@ -243,6 +253,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.services, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(a.jobs, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(a.secrets, opts...))
+	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(a.queues, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))

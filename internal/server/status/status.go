@@ -5,6 +5,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -20,6 +21,7 @@ type Reader struct {
 	Store         store.Store
 	Discovery     *engine.Engine
 	Jobs          *jobcontroller.Controller
+	Queues        *taskqueue.Manager
 	GatewayStates func() []routing.GatewayState
 }
 
@@ -33,6 +35,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
+	out = append(out, r.Queues.Alerts()...)
 	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !r.Leading() {

@@ -43,7 +43,7 @@ func (w *cluster) checkStop(stop service.Stop) string {
 		}
 	}
 	for _, i := range running {
-		if i.Revision == revision && i.Slot != stop.Slot && i.State == fleet.InstanceLive {
+		if i.Revision == revision && i.Slot != stop.Slot && (i.State == fleet.InstanceLive || i.Sleep.Asleep()) {
 			live++
 		}
 	}
@@ -73,7 +73,12 @@ func (w *cluster) watch(o operation) {
 			if time.Since(started) > 30*time.Second {
 				step = 500 * time.Millisecond
 			}
-			w.caller.Tick(int64(2 * time.Second / step))
+			if o.sleeps {
+				step = 100 * time.Millisecond
+				w.tickSleepTraffic()
+			} else if !o.pool {
+				w.caller.Tick(int64(2 * time.Second / step))
+			}
 			if problem := w.checkInvariants(o); problem != "" && fine {
 				fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), problem)
 				fine = false
@@ -96,7 +101,10 @@ func (w *cluster) checkInvariants(o operation) string {
 	if o.exclusive && len(running) > 1 {
 		return fmt.Sprintf("old and new processes overlap: %v", running)
 	}
-	if o.unserved {
+	if o.pool {
+		return w.checkPool(o, live)
+	}
+	if o.unserved || o.sleeps { // the caller checks that requests are answered in time
 		return ""
 	}
 	for _, g := range []string{"g1", "g2"} {
@@ -113,6 +121,25 @@ func (w *cluster) checkInvariants(o operation) string {
 	return ""
 }
 
+// checkPool checks that no gateway knows the pool, and that the revision that may lease has a live
+// instance. live is keyed by revision.
+func (w *cluster) checkPool(o operation, live map[string]bool) string {
+	for _, t := range w.gateways.PossibleTables() {
+		if _, ok := t.Route(name); ok {
+			return fmt.Sprintf("route table %s includes the pool", t.Version)
+		}
+	}
+	var c service.Catalog
+	d, err := w.store.Get(context.Background(), store.Key{Kind: service.KindCatalog, Name: name})
+	if err != nil || json.Unmarshal(d.Body, &c) != nil {
+		return "cannot read the catalog"
+	}
+	if active := service.Primary(c.Traffic); !o.exclusive && !live[active] {
+		return active + " alone may lease, but has no live instance"
+	}
+	return ""
+}
+
 // expected is the state that the cluster must converge to.
 type expected struct {
 	// traffic is the percentage for each release.
@@ -123,6 +150,8 @@ type expected struct {
 	// failed expects a failed release.
 	failed  bool
 	deleted bool
+	// asleep expects dormant slots instead of live instances.
+	asleep bool
 	// partitioned means that gateway g2 is unreachable, so the revision it routes to keeps running.
 	partitioned bool
 }
@@ -256,6 +285,9 @@ func (w *cluster) checkRecords(f snapshot, e expected) string {
 }
 
 func (w *cluster) checkRoutes(f snapshot, e expected) string {
+	if w.pool {
+		return w.checkLeases(f)
+	}
 	got := map[string]int{}
 	for _, s := range f.routes.Current.Splits {
 		if s.Hold {
@@ -277,19 +309,36 @@ func (w *cluster) checkRoutes(f snapshot, e expected) string {
 	return ""
 }
 
+// checkLeases checks that exactly the instances of a pool's active revision may lease tasks.
+func (w *cluster) checkLeases(f snapshot) string {
+	for _, i := range w.hosts.Running() {
+		p := fleet.Placement{Host: i.Host, Service: i.Service, Revision: i.Revision, RevisionUID: i.RevisionUID, Slot: i.Slot}
+		if _, mayLease, err := w.current.PoolWorker(p); err != nil || mayLease != f.catalog.Serves(i.Revision) {
+			return fmt.Sprintf("may %s lease: %v, %v", i.Slot, mayLease, err)
+		}
+	}
+	return ""
+}
+
 // checkProcesses checks that each serving revision has the desired number of instances and slots, and
 // that no others exist.
 func (w *cluster) checkProcesses(f snapshot, e expected) string {
-	live, total := map[string]int{}, 0
+	live, total, want := map[string]int{}, 0, fleet.InstanceLive
+	if e.asleep {
+		want = fleet.InstanceDormant
+	}
+	if problem := w.checkSleep(f, e.asleep); problem != "" {
+		return problem
+	}
 	for _, i := range w.hosts.Running() {
 		total++
-		if i.State == fleet.InstanceLive {
+		if i.State == want {
 			live[f.release(i.Revision)]++
 		}
 	}
 	for r := range e.traffic {
 		if live[r] != e.instances {
-			return fmt.Sprintf("%d instances of %s are live", live[r], r)
+			return fmt.Sprintf("%d instances of %s are %s", live[r], r, want)
 		}
 	}
 	if e.partitioned {

@@ -32,6 +32,8 @@ type Behaviour struct {
 	ExitAfter time.Duration
 	// ExitStatus is reported after a crash. The default is "exit status 1".
 	ExitStatus string
+	// EarlyExits is reported as the number of consecutive processes that failed soon after starting.
+	EarlyExits int
 	// HostError reports each exit as a launch that failed because of the host.
 	HostError bool
 	// NeverListens keeps the instance in the starting state.
@@ -72,7 +74,8 @@ type Sim struct {
 	started         int // number of processes started
 	commandLog      []Command
 	observer        InstanceObserver
-	killedOnRelease []string // IDs of instances killed because their host was wrongly considered empty
+	demand          map[string]int // queued requests by request group
+	killedOnRelease []string       // IDs of instances killed because their host was wrongly considered empty
 }
 
 type simHost struct {
@@ -168,7 +171,9 @@ func (h *simHost) instances() []fleet.Instance {
 	var out []fleet.Instance
 	for _, slot := range h.slots {
 		for _, p := range slot.procs {
-			out = append(out, p.snapshot())
+			in := p.snapshot()
+			in.Sleep = slot.assignment.Sleep
+			out = append(out, in)
 		}
 	}
 	sortInstances(out)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
@@ -118,6 +119,8 @@ type Revision struct {
 	Template   Template `json:"template"`
 	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
+	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.
+	AutoscaledCount int `json:"autoscaledCount,omitempty"`
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
 	// its host has persisted the command.
 	Leaving []Slot `json:"leaving,omitempty"`
@@ -194,6 +197,8 @@ type Catalog struct {
 	Instances int `json:"instances,omitempty"`
 	// Autoscaling holds the settings that were applied together with Instances.
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`
+	// Sleep records whether the service is scaled to zero. Hosts may have woken it since.
+	Sleep fleet.SleepGeneration `json:"sleep,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
 	// PastPrimaries lists the revisions that used to have the most traffic, newest first.

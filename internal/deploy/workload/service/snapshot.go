@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -73,6 +74,11 @@ type ClusterState struct {
 	Reservations func() Reservations
 	// Shortage returns the [Snapshot.Shortage] of the named service. It may be nil.
 	Shortage func(service string) error
+	// Demand returns the service's current demand. It may be nil.
+	Demand func(*Snapshot) Demand
+	// RecentlyScaled reports whether hosts may not have received the revision's newest slots from the
+	// autoscaler yet. It may be nil.
+	RecentlyScaled func(revision string) bool
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// StaleCallers returns the clients whose cached endpoint lists may still include any of the instances.
@@ -100,6 +106,11 @@ type ClusterState struct {
 	Unverified func(service, instance string) bool
 	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
 	UnhealthyReason func(host string) string
+	// IdleFor returns how long the service is known to have had no requests. If it is nil, services do
+	// not go to sleep.
+	IdleFor func(service string) time.Duration
+	// ActivatorProblem returns why no gateway can wake the service, if none can. It may be nil.
+	ActivatorProblem func(service string) (alert.Alert, bool)
 }
 
 // KnownGateway is a registered gateway and its current state.
