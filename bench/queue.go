@@ -57,11 +57,10 @@ func benchQueue(ctx context.Context, b *bench) (*section, error) {
 		return rate, cmp.Or(err, dropErr)
 	}
 	var peer, postgres, sqlite []float64
-	for run := range b.runs {
+	for range b.runs {
 		r, riverErr := onNewDatabase(func(url string) (float64, error) { return riverRate(ctx, url, tasks) })
 		p, postgresErr := onNewDatabase(func(url string) (float64, error) {
-			shared := filepath.Join(b.dir, "shared"+strconv.Itoa(run))
-			return b.queueRate(ctx, worker, tasks, "--store", url, "--ca-dir", shared+"-ca", "--bucket", shared+"-bucket")
+			return b.queueRate(ctx, worker, tasks, "--store", url)
 		})
 		s, err := b.queueRate(ctx, worker, tasks)
 		if err := cmp.Or(riverErr, postgresErr, err); err != nil {

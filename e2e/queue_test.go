@@ -84,7 +84,7 @@ func TestQueue_ExampleWorkers(t *testing.T) {
 			if task := w.queueTasks("mail")[0]; task.GetPayload() != `{"subject":"Hello"}` || task.GetLastError() != "the task has no recipient" {
 				t.Errorf("got failed task %v", task)
 			}
-			if status := w.must("cluster", "status", "-o", "json").stdout; !strings.Contains(status, "TasksExhausted") {
+			if status := w.must("cluster", "info", "-o", "json").stdout; !strings.Contains(status, "TasksExhausted") {
 				t.Errorf("the alert is missing:\n%s", status)
 			}
 			w.must("queue", "requeue", "mail")
