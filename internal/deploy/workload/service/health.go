@@ -131,7 +131,8 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 		if !c.Serves(r.Name) {
 			continue
 		}
-		h.NoRevision, h.Stopped = false, r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && c.Instances == 0
+		h.NoRevision = false
+		h.Stopped = r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && (c.Instances == 0 || c.Autoscaling.ScalesToZero())
 		for _, slot := range r.Slots {
 			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
 				h.Pending++
