@@ -2608,7 +2608,7 @@ type ViewAttributes struct {
 	// The gateway listeners that serve a deployed service, as sorted IP:port addresses.
 	Gateways []string `protobuf:"bytes,10,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// Set while the endpoints are gateways that hold requests until an instance has started.
-	ScaledToZero  bool `protobuf:"varint,60,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
+	ScaledToZero  bool `protobuf:"varint,11,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3761,7 +3761,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bdeployed\x18\t \x01(\bR\bdeployed\x12\x1a\n" +
 	"\bgateways\x18\n" +
 	" \x03(\tR\bgateways\x12$\n" +
-	"\x0escaled_to_zero\x18< \x01(\bR\fscaledToZero\x1a9\n" +
+	"\x0escaled_to_zero\x18\v \x01(\bR\fscaledToZero\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +

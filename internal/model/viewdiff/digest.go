@@ -107,7 +107,7 @@ func attributesDigest(a *view.Attributes) Digest {
 	for _, s := range a.Shares {
 		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
 	}
-	return Hash(m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(60, a.ScaledToZero).Raw(a.Unrecognized))
+	return Hash(m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).Raw(a.Unrecognized))
 }
 
 // verdictsByNumber is indexed by protobuf enum number, where 0 means unspecified.
