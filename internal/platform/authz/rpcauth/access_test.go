@@ -28,6 +28,7 @@ func procedures() map[string][]string {
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
 		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_credit_proto,
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
+		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
 	} {
 		for i := range f.Services().Len() {
@@ -62,7 +63,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/IssueService IdentityService/Renew",
-		Subject(identity.Operator): "ServiceAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",
