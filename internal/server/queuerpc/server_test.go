@@ -1,0 +1,200 @@
+package queuerpc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+)
+
+const (
+	signature = "signed "
+	jobQueue  = "resize/resize-00001"
+)
+
+// fixture serves host h1. Every queue starts with one task, and only shop may publish to orders.
+type fixture struct {
+	*Server
+	t      *testing.T
+	pools  map[string]string // the queue of each pool revision
+	active map[string]bool   // by revision
+}
+
+func runFixture(t *testing.T, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		st := memory.Open(memory.Options{})
+		elector := leader.New(leader.Config{Store: st, ExclusiveStore: true})
+		f := &fixture{
+			t:      t,
+			pools:  map[string]string{"mailer-00001": "mail", "mailer-00002": "mail"},
+			active: map[string]bool{"mailer-00001": true},
+		}
+		f.Server = &Server{
+			Queues:   taskqueue.New(elector, taskqueue.Config{Store: st}),
+			PeerName: func(context.Context) (string, error) { return "h1", nil },
+			Verify: func(token string) ([]byte, error) {
+				if payload, ok := strings.CutPrefix(token, signature); ok {
+					return []byte(payload), nil
+				}
+				return nil, errors.New("invalid signature")
+			},
+			PoolWorker: func(p fleet.Placement) (string, bool, error) {
+				if f.pools[p.Revision] == "" {
+					return "", false, errcode.New(errcode.Forbidden, "", "not a pool's worker")
+				}
+				return f.pools[p.Revision], f.active[p.Revision], nil
+			},
+		}
+		go elector.Run(t.Context(), f.Queues.Task())
+		synctest.Wait()
+		for _, spec := range []taskqueue.Spec{{Name: "mail"}, {Name: "orders", Publishers: []string{"shop"}}, {Name: jobQueue, Job: "resize"}} {
+			_, err := f.Queues.Create(t.Context(), spec)
+			f.check(err)
+			f.publish(spec.Name)
+		}
+		test(f)
+	})
+}
+
+func (f *fixture) check(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) publish(queue string) {
+	f.t.Helper()
+	_, err := f.Queues.Publish(f.t.Context(), taskqueue.Ref{Name: queue}, taskqueue.Batch{Payloads: []json.RawMessage{[]byte("1")}})
+	f.check(err)
+}
+
+func (f *fixture) expect(queue string, want taskqueue.Counts) {
+	f.t.Helper()
+	info, err := f.Queues.Get(f.t.Context(), taskqueue.Ref{Name: queue})
+	if err != nil || info.Counts != want {
+		f.t.Errorf("queue %s: got %+v and error %v, want %+v", queue, info.Counts, err, want)
+	}
+}
+
+// caller returns an instance of a revision on a host that names a queue in its request.
+func (f *fixture) caller(host, revision, queue string) *pb.QueueCaller {
+	name, _, _ := strings.Cut(revision, "-")
+	p := fleet.Placement{Host: host, Service: name, Revision: revision, RevisionUID: revision, Slot: fleet.SlotID(revision, 0)}
+	if name == "resize" {
+		p.Queue, p.QueueID = jobQueue, "id"
+	}
+	payload, err := json.Marshal(p)
+	f.check(err)
+	id := fleet.InstanceID(strings.Repeat("0", 26), host, p.Slot, p.RevisionUID)
+	return &pb.QueueCaller{Instance: id, AssignmentToken: signature + string(payload), Queue: queue}
+}
+
+func (f *fixture) lease(c *pb.QueueCaller, wait time.Duration) ([]*pb.LeasedTask, error) {
+	resp, err := f.SettleAndLease(f.t.Context(), &pb.SettleAndLeaseRequest{Caller: c, MaxTasks: 1, Wait: durationpb.New(wait)})
+	return resp.GetTasks(), err
+}
+
+func (f *fixture) enqueue(c *pb.QueueCaller) error {
+	_, err := f.Enqueue(f.t.Context(), &pb.EnqueueRequest{Caller: c, Payloads: [][]byte{[]byte("2")}})
+	return err
+}
+
+func TestServer_DeniesUnauthorizedCallers(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		calls := map[string]func(*pb.QueueCaller) error{
+			"lease":   func(c *pb.QueueCaller) error { _, err := f.lease(c, 0); return err },
+			"publish": f.enqueue,
+			"release": func(c *pb.QueueCaller) error {
+				_, err := f.ReleaseLeases(f.t.Context(), &pb.ReleaseLeasesRequest{Caller: c})
+				return err
+			},
+		}
+		forged, impostor := f.caller("h1", "mailer-00001", "mail"), f.caller("h1", "mailer-00001", "mail")
+		forged.AssignmentToken = strings.TrimPrefix(forged.GetAssignmentToken(), signature)
+		impostor.Instance = f.caller("h2", "mailer-00001", "mail").GetInstance()
+		const all = "lease publish release"
+		for _, c := range []struct {
+			name   string
+			caller *pb.QueueCaller
+			calls  string
+			reason string
+		}{
+			{"no caller", nil, all, ""},
+			{"forged token", forged, all, ""},
+			{"another host's token", f.caller("h2", "mailer-00001", "mail"), all, ""},
+			{"another host's instance", impostor, all, ""},
+			{"another pool's queue", f.caller("h1", "mailer-00001", "orders"), "lease", taskqueue.ReasonWrongQueue},
+			{"a job's queue", f.caller("h1", "mailer-00001", jobQueue), all, taskqueue.ReasonJobQueue},
+			{"a task on its job's queue", f.caller("h1", "resize-00001", jobQueue), all, taskqueue.ReasonJobQueue},
+			{"a task on a user's queue", f.caller("h1", "resize-00001", "mail"), "lease", ""},
+			{"a service", f.caller("h1", "shop-00001", "orders"), "lease", ""},
+			{"an unlisted publisher", f.caller("h1", "web-00001", "orders"), "publish", taskqueue.ReasonPublisherDenied},
+		} {
+			for call := range strings.FieldsSeq(c.calls) {
+				err := errcode.FromGRPC(calls[call](c.caller))
+				if !errors.Is(err, errcode.Forbidden) || c.reason != "" && !errcode.HasReason(err, c.reason) {
+					f.t.Errorf("%s, %s: got %v, want Forbidden with reason %q", c.name, call, err, c.reason)
+				}
+			}
+		}
+		for _, queue := range []string{"mail", "orders", jobQueue} {
+			f.expect(queue, taskqueue.Counts{Ready: 1})
+		}
+
+		f.check(f.enqueue(f.caller("h1", "shop-00001", "orders")))
+		f.check(f.enqueue(f.caller("h1", "resize-00001", "mail")))
+		f.expect("orders", taskqueue.Counts{Ready: 2})
+		f.expect("mail", taskqueue.Counts{Ready: 2})
+	})
+}
+
+func TestServer_ReplacedRevisionSettlesButCannotLease(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		old, next := f.caller("h1", "mailer-00001", "mail"), f.caller("h1", "mailer-00002", "mail")
+		lease := func(c *pb.QueueCaller, wait time.Duration, want int) []*pb.LeasedTask {
+			tasks, err := f.lease(c, wait)
+			if err != nil || len(tasks) != want {
+				f.t.Errorf("got %d tasks and error %v, want %d tasks", len(tasks), err, want)
+			}
+			return tasks
+		}
+		lease(next, time.Second, 0)
+		held := lease(old, 0, 1)
+
+		// The revision is replaced during a long poll.
+		go lease(old, time.Second, 0)
+		synctest.Wait()
+		f.active = map[string]bool{"mailer-00002": true}
+		f.publish("mail")
+		time.Sleep(2 * time.Second)
+		synctest.Wait()
+
+		complete := func(c *pb.QueueCaller, maxTasks int32) *pb.SettleAndLeaseResponse {
+			resp, err := f.SettleAndLease(f.t.Context(), &pb.SettleAndLeaseRequest{Caller: c, MaxTasks: maxTasks, Settlements: []*pb.LeaseSettlement{
+				{Action: pb.LeaseSettlement_ACTION_COMPLETE, Lease: held[0].GetLease()},
+			}})
+			f.check(err)
+			return resp
+		}
+		if r := complete(next, 0).GetRejected(); len(r) != 1 || r[0].GetReason() != taskqueue.ReasonForeignLease {
+			f.t.Errorf("completing another worker's lease: got rejections %v", r)
+		}
+		delete(f.pools, "mailer-00001") // the result arrives after the revision's record is gone
+		complete(old, 1)
+		f.expect("mail", taskqueue.Counts{Ready: 1, Completed: 1})
+		lease(next, 0, 1)
+	})
+}
