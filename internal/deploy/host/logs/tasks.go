@@ -68,6 +68,7 @@ func OpenTaskArchive(dir string) (*TaskArchive, error) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, f.Name())))
 		}
 	}
+	slices.SortStableFunc(a.entries, func(x, y *taskLog) int { return x.Added.Compare(y.Added) })
 	return a, err
 }
 
