@@ -35,8 +35,8 @@ test: ## run the fast tests, which need only Go and no privileges
 .PHONY: test-integration
 test-integration: ## run tests with the race detector, PostgreSQL and single crash points
 	@scripts/deps.sh integration
-	$(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints$$' ./...
-	$(GOTEST) -tags integration -run '^TestCrashpoints$$' $(CRASHPOINTS)
+	$(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints' ./...
+	$(GOTEST) -tags integration -run '^TestCrashpoints' $(CRASHPOINTS)
 
 .PHONY: test-all
 test-all: test-integration ## run every test, including slow ones and those that need root

@@ -138,3 +138,19 @@ func runWithPairs(t *testing.T, p testCase, inShard func(string) bool, cases *at
 		}
 	}
 }
+
+// TestCrashpoints_Jobs injects every fault at every store and host call of every scenario.
+func TestCrashpoints_Jobs(t *testing.T) {
+	for _, s := range jobScenarios() {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			for _, point := range runJobScenario(t, s, nil) {
+				for _, fault := range point.Faults {
+					t.Run(point.Name()+" = "+string(fault), func(t *testing.T) {
+						runJobScenario(t, s, crashpoints.Plan{point.Name(): fault})
+					})
+				}
+			}
+		})
+	}
+}

@@ -232,19 +232,3 @@ func TestJobs_WithoutFaults(t *testing.T) {
 		t.Run(s.name, func(t *testing.T) { runJobScenario(t, s, nil) })
 	}
 }
-
-// TestJobs_Crashpoints injects every fault at every store and host call of every scenario.
-func TestJobs_Crashpoints(t *testing.T) {
-	for _, s := range jobScenarios() {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			for _, point := range runJobScenario(t, s, nil) {
-				for _, fault := range point.Faults {
-					t.Run(point.Name()+" = "+string(fault), func(t *testing.T) {
-						runJobScenario(t, s, crashpoints.Plan{point.Name(): fault})
-					})
-				}
-			}
-		})
-	}
-}

@@ -68,14 +68,32 @@ func TestSpec_Validate(t *testing.T) {
 		t.Errorf("a valid spec was rejected: %v", err)
 	}
 	invalid := []Spec{
-		{Tasks: -1}, {Tasks: maxTasks + 1}, {Parallelism: MaxParallelism + 1}, {MaxRetries: -1}, {TaskTimeout: time.Millisecond},
-		{QueueMode: "mail"}, {HistoryLimit: -1},
+		{Tasks: -1},
+		{Tasks: maxTasks + 1},
+		{Parallelism: MaxParallelism + 1},
+		{MaxRetries: -1},
+		{TaskTimeout: time.Millisecond},
+		{QueueMode: "mail"},
+		{HistoryLimit: -1},
 	}
 	for _, s := range []Schedule{
-		{Cron: "* * * *"}, {Cron: "61 * * * *"}, {Cron: "0 0 30 2 *"}, {Cron: "TZ=UTC"}, {Cron: "CRON_TZ=UTC * * * * *"},
-		{Cron: "@every 0s"}, {Cron: "@every -1m"}, {Cron: "@every 1500ms"}, {Cron: "*/0 * * * *"}, {Cron: ", * * * *"}, {Cron: "0 , * * *"},
-		{Cron: "@daily", TimeZone: "Berlin"}, {Cron: "@daily", TimeZone: "Local"}, {TimeZone: "UTC"},
-		{Cron: "@daily", Overlap: "never"}, {Cron: "@daily", Overlap: OverlapAllow}, {Cron: "@daily", CatchUp: CatchUpAll},
+		{Cron: "* * * *"},
+		{Cron: "61 * * * *"},
+		{Cron: "0 0 30 2 *"},
+		{Cron: "TZ=UTC"},
+		{Cron: "CRON_TZ=UTC * * * * *"},
+		{Cron: "@every 0s"},
+		{Cron: "@every -1m"},
+		{Cron: "@every 1500ms"},
+		{Cron: "*/0 * * * *"},
+		{Cron: ", * * * *"},
+		{Cron: "0 , * * *"},
+		{Cron: "@daily", TimeZone: "Berlin"},
+		{Cron: "@daily", TimeZone: "Local"},
+		{TimeZone: "UTC"},
+		{Cron: "@daily", Overlap: "never"},
+		{Cron: "@daily", Overlap: OverlapAllow},
+		{Cron: "@daily", CatchUp: CatchUpAll},
 	} {
 		invalid = append(invalid, Spec{Schedule: s})
 	}
@@ -119,7 +137,9 @@ func TestSchedule_Decide(t *testing.T) {
 
 func TestJob_OnlyResumingOrNewTimesDropMissedRuns(t *testing.T) {
 	start := at(t, "2026-01-01 12:00")
-	author := func(hours time.Duration) service.Author { return service.Author{At: start.Add(hours*time.Hour + time.Minute)} }
+	author := func(hours time.Duration) service.Author {
+		return service.Author{At: start.Add(hours*time.Hour + time.Minute)}
+	}
 	hourly := Spec{Schedule: Schedule{Cron: "@hourly"}}
 	j := Job{}.WithSpec(hourly, author(0))
 	for name, tc := range map[string]struct {
