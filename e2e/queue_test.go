@@ -98,6 +98,20 @@ func TestQueue_ExampleWorkers(t *testing.T) {
 	}
 }
 
+func TestQueue_SecretsAreRedactedFromErrors(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	w.must("queue", "create", "mail", "--max-attempts", "1")
+	w.must("secret", "set", "pw", "--from-file", writeProgram(t, "pw", "hunter2hunter2"))
+	w.deployShellWorker(`queue "fail?lease=$lease" -d "wrong password $PW"`, "--secret", "PW=pw")
+	w.must("queue", "publish", "mail", "--data", "1")
+	w.awaitQueue("mail", 0, 1)
+	if got := w.queueTasks("mail")[0].GetLastError(); got != "wrong password [redacted]" {
+		t.Errorf("last error = %q", got)
+	}
+}
+
 // The leases outlast the test, so only the host can end them. See activepieces issue 15130.
 func TestQueue_HostReleasesLeasesOfExitedWorkers(t *testing.T) {
 	t.Parallel()

@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
@@ -46,6 +47,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -181,8 +183,11 @@ func newFakeServer(work string) (*fakeServer, error) {
 		Secrets: &secret.Store{Records: p.store, Keyring: &keyring.Keyring{Path: filepath.Join(p.data, "secret.key"), Store: p.store}},
 		Store:   p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
+	elector := leader.New(leader.Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true})
+	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{HostStates: fakeHosts{p}.States}) // it has no jobs
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
+	go elector.Run(ctx, p.config.Jobs.Task())
 	p.cancel = cancel
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()

@@ -36,6 +36,8 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
+		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
+		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService`},
@@ -44,6 +46,7 @@ var rpcAccess = []struct {
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},
 	{methods: "WatchRevocations", control: "gateway relay"},
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
+	{methods: "LeaseJobTask FinishJobTask SettleAndLease ReleaseLeases Enqueue", control: "host"},
 	{methods: "Exchange", gateway: "host"},
 	{methods: "WatchRoutes", control: "gateway"},
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
@@ -171,6 +174,8 @@ func TestAuthorization_Objects(t *testing.T) {
 		{"service/web@h2", "control", "Renew", `{}`, denied},
 		{"host/h1", "control", "FetchArtifact", `{"digest": "sha256:` + strings.Repeat("a", 64) + `"}`, denied},
 		{"host/h1", "control", "FetchSecret", `{"name": "db", "version": 1}`, denied},
+		{"host/h1", "control", "LeaseJobTask", `{"assignmentToken": "forged"}`, denied},
+		{"host/h1", "control", "SettleAndLease", `{"caller": {"assignmentToken": "forged"}}`, denied},
 		{"host/h2", "control", "SendLog", `{"id": "unrequested"}`, codes.NotFound},
 		{"caller/batch", "control", "Resolve", `{"service": "pay"}`, codes.OK},
 		{"service/batch@h1", "control", "Resolve", `{"service": "pay"}`, denied},

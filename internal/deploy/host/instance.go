@@ -189,7 +189,10 @@ func (sv *supervisor) renewTokenLocked(inst *instance, a service.Assignment) {
 
 func (inst *instance) queueCaller() queueproxy.Instance {
 	a := &inst.rec.Assignment
-	return queueproxy.Instance{ID: inst.rec.ID, Workload: a.Service, Queue: a.Template.Queue, Token: inst.assignmentToken, Adopted: inst.adopted}
+	return queueproxy.Instance{
+		ID: inst.rec.ID, Workload: a.Service, Queue: a.Template.Queue,
+		Token: inst.assignmentToken, Redact: inst.redactor.Redact, Adopted: inst.adopted,
+	}
 }
 
 func (inst *instance) instanceLog() logs.InstanceLog {

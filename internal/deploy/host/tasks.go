@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -217,7 +218,8 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 	if e := inst.exit; e.Code == 0 && e.Signal == 0 && !e.Unknown && !e.OutOfMemory {
 		return taskResult{}, true
 	}
-	failure := service.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(inst.lastLines))
+	lines := slices.DeleteFunc(slices.Clone(inst.lastLines), func(line string) bool { return strings.TrimSpace(line) == "" })
+	failure := service.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(lines))
 	return taskResult{Failure: cmp.Or(strings.ToValidUTF8(failure[:min(len(failure), maxFailureBytes)], ""), "failed")}, true
 }
 

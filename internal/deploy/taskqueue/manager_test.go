@@ -238,3 +238,27 @@ func TestPublish_KeyExpires(t *testing.T) {
 		}
 	})
 }
+
+func TestLease_TaskThatCrashesWorkersDoesNotFailItsBatch(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		ctx, m := f.t.Context(), f.m()
+		must(m.Create(ctx, Spec{Name: mail.Name, MaxAttempts: 2}))
+		must(m.Publish(ctx, mail, batchOf("1", "2", "3", "4", "5")))
+		for {
+			tasks := must(m.Lease(ctx, mail, LeaseRequest{Holder: "w", Max: 10, Wait: 10 * time.Second}))
+			if len(tasks) == 0 {
+				break
+			}
+			if slices.ContainsFunc(tasks, func(t Task) bool { return string(t.Data) == "3" }) {
+				f.check(m.Release(ctx, mail, "w", false, "crashed"))
+				continue
+			}
+			for _, t := range tasks {
+				f.check(m.Complete(ctx, mail, "w", t.Lease))
+			}
+		}
+		if got := must(m.Get(ctx, mail)).Counts; got != (Counts{Completed: 4, Failed: 1}) {
+			f.t.Errorf("counts = %+v, want only one task to fail", got)
+		}
+	})
+}

@@ -30,15 +30,17 @@ type model struct {
 }
 
 type modelTask struct {
-	id       int64
-	run      string
-	state    TaskState
-	attempts int
-	holder   string
-	due      time.Time // end of the lease or of the backoff
+	id        int64
+	run       string
+	state     TaskState
+	attempts  int
+	holder    string
+	due       time.Time // end of the lease or of the backoff
+	abandoned bool
 }
 
-func (t *modelTask) fail(now time.Time) {
+func (t *modelTask) fail(now time.Time, abandoned bool) {
+	t.abandoned = abandoned
 	t.state, t.due = TaskRetrying, now.Add(time.Second<<(t.attempts-1))
 	if t.attempts >= modelAttempts {
 		t.state = TaskFailed
@@ -111,7 +113,13 @@ func (r *modelRun) operate() (next model, err error) {
 		return next, m.Withdraw(ctx, mail, run, 0)
 	case op < 40:
 		var want, got []int64
-		next.each(func(t modelTask) bool { return len(want) < n && t.available() }, func(t *modelTask) {
+		limit := n
+		next.each(func(t modelTask) bool { return len(want) < limit && t.available() }, func(t *modelTask) {
+			if t.abandoned { // it is leased alone
+				if limit = 1; len(want) > 0 {
+					return
+				}
+			}
 			t.state, t.holder, t.due, want = TaskLeased, holder, now.Add(modelLease), append(want, t.id)
 			t.attempts++
 		})
@@ -139,7 +147,7 @@ func (r *modelRun) operate() (next model, err error) {
 			case x.Action == Complete:
 				next.tasks, next.completed = slices.Delete(next.tasks, i, i+1), next.completed+1
 			case x.Action == Fail:
-				next.tasks[i].fail(now)
+				next.tasks[i].fail(now, false)
 			default:
 				next.tasks[i].due = now.Add(modelLease)
 			}
@@ -155,7 +163,7 @@ func (r *modelRun) operate() (next model, err error) {
 			if refund {
 				t.state, t.attempts = TaskReady, t.attempts-1
 			} else {
-				t.fail(now)
+				t.fail(now, true)
 			}
 		})
 		return next, m.Release(ctx, mail, holder, refund, "crashed")
@@ -181,7 +189,7 @@ func (r *modelRun) step() {
 	case n < 25:
 		time.Sleep(time.Duration(r.rand.IntN(8000)) * time.Millisecond)
 		synctest.Wait()
-		r.model.each(func(t modelTask) bool { return isLeased(t) && !t.due.After(time.Now()) }, func(t *modelTask) { t.fail(t.due) })
+		r.model.each(func(t modelTask) bool { return isLeased(t) && !t.due.After(time.Now()) }, func(t *modelTask) { t.fail(t.due, true) })
 	default:
 		inject, committed := n < 45, n%2 == 0
 		if inject {

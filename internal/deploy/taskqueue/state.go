@@ -63,6 +63,9 @@ type task struct {
 	Duration  time.Duration `json:"duration,omitempty"` // of the lease; zero if it is pinned
 	LastError string        `json:"error,omitempty"`
 	RetryAt   time.Time     `json:"retryAt,omitzero"`
+	// Abandoned is set if the last attempt ended without a result. The task may have crashed its worker,
+	// so it is leased alone, where it cannot use up the attempts of other tasks.
+	Abandoned bool `json:"abandoned,omitempty"`
 
 	segment  *segment
 	deadline time.Time // zero unless the task is in state.timers
@@ -234,7 +237,7 @@ func (s *state) advance(now time.Time) {
 		t := s.timers[0]
 		if t.State == TaskLeased {
 			s.results[resultExpired]++
-			s.fail(t, "the lease expired", now)
+			s.fail(t, "the lease expired", true, now)
 			continue
 		}
 		heap.Pop(&s.timers)
@@ -256,7 +259,12 @@ func (s *state) lease(req LeaseRequest, nonce string, now time.Time) []Task {
 	for size := 0; len(leased) < limit && s.available() > 0 && size <= tasklimit.BatchBytes-tasklimit.PayloadBytes; {
 		var t *task
 		if len(s.due) > 0 {
-			t = s.due[0]
+			if t = s.due[0]; t.Abandoned {
+				if len(leased) > 0 {
+					break
+				}
+				limit = 1
+			}
 			s.unlink(t)
 		} else {
 			g := s.segments[s.seek(s.head.Next)]
@@ -320,7 +328,7 @@ func (s *state) settle(holder string, x Settlement, now time.Time) error {
 		s.finish(t)
 	case Fail:
 		s.results[resultFailed]++
-		s.fail(t, x.Message, now)
+		s.fail(t, x.Message, false, now)
 	case Extend:
 		if err := checkLeaseDuration(x.Duration); err != nil || t.Duration == 0 {
 			return err
@@ -338,8 +346,9 @@ func (s *state) settle(holder string, x Settlement, now time.Time) error {
 }
 
 // fail ends t's lease and counts the attempt.
-func (s *state) fail(t *task, message string, now time.Time) {
+func (s *state) fail(t *task, message string, abandoned bool, now time.Time) {
 	s.unlink(t)
+	t.Abandoned = abandoned
 	t.LastError = strings.ToValidUTF8(strings.Clone(message[:min(len(message), tasklimit.ErrorBytes)]), "")
 	if t.Attempts >= cmp.Or(t.segment.MaxAttempts, s.head.Spec.MaxAttempts) {
 		t.State = TaskFailed
@@ -365,7 +374,7 @@ func (s *state) release(holder string, refund bool, message string, now time.Tim
 			s.refund(t, now)
 		} else {
 			s.results[resultFailed]++
-			s.fail(t, message, now)
+			s.fail(t, message, true, now)
 		}
 	}
 }

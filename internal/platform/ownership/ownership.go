@@ -54,6 +54,9 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name, or change the job with: fairlead job deploy "+service,
 			"%s %w as a job", service, ErrTaken)
 	}
+	if found && r.Source == Host && source == Job {
+		return store.Write{}, errcode.New(errcode.Invalid, "choose another name", "%s %w as a service or worker pool", service, ErrTaken)
+	}
 	if found && r.Source != source {
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",
 			"%s %w as a %s service", service, ErrTaken, DescribeSource(r.Source))

@@ -41,7 +41,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
 		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
-			a.secrets.Alerts(ctx, s.Desired.Value), a.leader.Alerts()),
+			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
@@ -133,4 +133,11 @@ func (a *serviceAPI) outlierFindings(service string, processes []fleet.Instance)
 			alert.New("MoreInstancesFailing", "{count} more instances have failing requests. Run `fairlead instances {service}`.", more, service))
 	}
 	return lines
+}
+
+// clusterAlerts returns the cluster's alerts, except those about jobs and other workloads' queues.
+func (a *serviceAPI) clusterAlerts(d service.Desired) []alert.Alert {
+	return slices.DeleteFunc(a.leader.Alerts(), func(x alert.Alert) bool {
+		return x.Details["job"] != "" || x.Details["queue"] != "" && x.Details["queue"] != d.Template.Queue
+	})
 }

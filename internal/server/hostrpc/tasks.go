@@ -50,6 +50,9 @@ func (s *Server) verifyGrant(ctx context.Context, token string) (grant fleet.Pla
 	if s.cfg.Signer == nil || s.cfg.JobTasks == nil {
 		return grant, errcode.New(errcode.Unavailable, "", "this server does not run jobs")
 	}
+	if token == "" {
+		return grant, errcode.New(errcode.Invalid, "", "the request has no assignment token")
+	}
 	payload, err := s.cfg.Signer.VerifyAssignment(token)
 	if err != nil || json.Unmarshal(payload, &grant) != nil || grant.Host != host || grant.QueueID == "" {
 		return grant, errcode.New(errcode.Forbidden, "", "the token does not make host %s a worker of any run", host)

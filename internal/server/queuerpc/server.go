@@ -34,6 +34,9 @@ func (s *Server) authorize(ctx context.Context, c *pb.QueueCaller) (fleet.Placem
 	if err != nil {
 		return fleet.Placement{}, errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
+	if c.GetAssignmentToken() == "" {
+		return fleet.Placement{}, errcode.New(errcode.Invalid, "", "the request has no assignment token")
+	}
 	p, err := s.Verify.VerifyPlacement(c.GetAssignmentToken(), host, c.GetInstance())
 	if err != nil {
 		return p, errcode.Wrap(errcode.Forbidden, "", err)

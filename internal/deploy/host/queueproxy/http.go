@@ -198,6 +198,9 @@ func (r *request) exchange(b batchRequest) (resp *pb.SettleAndLeaseResponse, def
 	if r.queue != r.worker.Queue {
 		return nil, false, taskqueue.WrongQueueError(r.worker.Workload, r.queue)
 	}
+	for i, f := range b.Fail {
+		b.Fail[i].Error = r.worker.Redact(f.Error[:min(len(f.Error), 2*tasklimit.ErrorBytes)])
+	}
 	req, results, err := b.build()
 	if err != nil {
 		return nil, false, err

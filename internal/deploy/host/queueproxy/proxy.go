@@ -32,8 +32,9 @@ const (
 type Instance struct {
 	ID       string
 	Workload string
-	Queue    string        // the queue of its pool, if any
-	Token    func() string // returns its assignment token
+	Queue    string              // the queue of its pool, if any
+	Token    func() string       // returns its assignment token
+	Redact   func(string) string // hides its secrets in an error message
 	// Adopted means that it ran before this host process, and may already hold leases.
 	Adopted bool
 }
