@@ -32,8 +32,8 @@ func (w *fixture) waitAsleep(service string) {
 	}
 }
 
-// openResolver returns a resolver in the test's process that has the service's view.
-func (w *fixture) openResolver(t *testing.T, service string) *resolver.Resolver {
+// resolverFor returns a resolver in the test's process that has the service's view.
+func (w *fixture) resolverFor(t *testing.T, service string) *resolver.Resolver {
 	t.Helper()
 	identity := filepath.Join(t.TempDir(), "identity")
 	w.must("identity", "caller", "client-of-"+service, "--out", identity)

@@ -78,7 +78,7 @@ func TestSleep_LongRequestsAreNotIdle(t *testing.T) {
 	w.up("--min-ready", "200ms")
 	w.deploySleepy("direct", "--", testapp)
 	w.deploySleepy("proxied", "--drain", "1s", "--", testapp)
-	r := w.openResolver(t, "direct")
+	r := w.resolverFor(t, "direct")
 	client := &http.Client{Transport: httpresolver.New(r, httpresolver.Attempts(1)), Timeout: hangTimeout}
 	get := func(path string) {
 		if resp, err := client.Get("http://direct" + path); err != nil || resp.StatusCode != http.StatusOK {
@@ -146,7 +146,7 @@ func TestXDS_FirstRequestWakesWithoutControl(t *testing.T) {
 	deployTagged("lib", "--protocol", "grpc", "--", server)
 	envoy, proxyless := c.startClients([]clientKind{envoyDelta})[0], c.startClients([]clientKind{grpcGo})[0]
 	proxyless.to("canary---rpc").waitFor(t, http.StatusOK, "rpc-00002")
-	r := c.openResolver(t, "lib")
+	r := c.resolverFor(t, "lib")
 	for _, name := range []string{"web", "rpc", "lib"} {
 		c.waitAsleep(name)
 	}

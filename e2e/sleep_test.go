@@ -24,7 +24,7 @@ func TestSleep_FirstRequestWakesWithoutControl(t *testing.T) {
 			t.Fatalf("cannot deploy: %v\n%s", err, d.out)
 		}
 	}
-	r := f.openResolver(t, "by-resolver")
+	r := f.resolverFor(t, "by-resolver")
 	for _, name := range services {
 		f.waitAsleep(name)
 	}

@@ -31,6 +31,7 @@ const (
 	commandTimeout   = 15 * time.Second       // for a host to accept an assign or stop command
 	prepareTimeout   = 30 * time.Minute       // for a host to download a program or an image
 	leaseWait        = 20 * time.Second       // for a task, before a worker must ask again
+	resultTimeout    = 10 * time.Second       // for hosts to give a new leader the results that waited for it
 	initialBackoff   = time.Second
 	maxBackoff       = 30 * time.Second
 	maxListedTasks   = 100
@@ -99,7 +100,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 func (c *Controller) Task() leader.Task {
 	return leader.Task{
 		Index: func(leadership *leader.Term) watchcache.Index {
-			t := &term{Config: c.cfg, leadership: leadership, metrics: c.metrics, index: newIndex()}
+			t := &term{Config: c.cfg, leadership: leadership, metrics: c.metrics, index: newIndex(), started: time.Now()}
 			c.latestTerm.Store(t)
 			return t.index
 		},

@@ -49,6 +49,11 @@ func (t *term) followSchedule(ctx context.Context, s *snapshot) (time.Duration, 
 		return min(upcoming[0].Sub(now), clockInterval), nil
 	}
 	decision := j.Spec.Schedule.Decide(due, s.unfinished(), now)
+	// A run may only seem unfinished, because its tasks ended while there was no leader.
+	overlaps := len(s.unfinished()) > 0 && (len(decision.Start) == 0 || decision.Replace)
+	if wait := resultTimeout - now.Sub(t.started); overlaps && wait > 0 {
+		return wait, nil
+	}
 	var tx records.Tx
 	for _, at := range decision.Start {
 		status.LastNumber++

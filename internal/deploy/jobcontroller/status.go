@@ -142,6 +142,9 @@ func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks i
 	if r.Cause.Reason != "" {
 		conditions = append(conditions, r.Cause)
 	}
+	if lost := r.Workers.LostHosts; len(lost) > 0 {
+		conditions.Add("HostLost", "Hosts were lost during the run: {hosts}. Their tasks may keep running until they reconnect.", lost)
+	}
 	if earlier := slices.DeleteFunc(s.unfinished(), func(o job.Run) bool { return !r.WaitsFor(o) }); r.Phase == job.Pending && len(earlier) > 0 {
 		conditions = append(conditions, alert.New("WaitingForEarlierRun", "Waiting for run {run} to finish.", earlier[0].Name).
 			AppendIf(r.ScheduledFor.IsZero(), " To let runs overlap, deploy the job with --queue per-run."))

@@ -21,6 +21,7 @@ type term struct {
 	leadership *leader.Term
 	index      *index
 	metrics    *metrics
+	started    time.Time
 
 	goroutines sync.WaitGroup
 	active     sync.Map // keys of the goroutines that are running

@@ -99,6 +99,9 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 		if err != nil && !queueDeleted(err) {
 			return err
 		}
+		if hosts := r.Value.Workers.LostHosts; !slices.Contains(hosts, slot.Host) {
+			r.Value.Workers.LostHosts = append(slices.Clone(hosts), slot.Host)
+		}
 	}
 	return m.remove(ctx, r, lost)
 }

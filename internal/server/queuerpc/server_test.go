@@ -132,7 +132,7 @@ func TestServer_DeniesUnauthorizedCallers(t *testing.T) {
 			calls  string
 			reason string
 		}{
-				{"forged token", forged, all, ""},
+			{"forged token", forged, all, ""},
 			{"another host's token", f.caller("h2", "mailer-00001", "mail"), all, ""},
 			{"another host's instance", impostor, all, ""},
 			{"another pool's queue", f.caller("h1", "mailer-00001", "orders"), "lease", taskqueue.ReasonWrongQueue},

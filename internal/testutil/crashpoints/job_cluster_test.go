@@ -37,6 +37,8 @@ type jobCluster struct {
 
 	mu         sync.Mutex
 	control    *jobcontroller.Controller
+	crash      func()
+	downtime   time.Duration // before the next restart, in addition to the usual delay
 	connection uint64
 	lost       map[string]bool
 	draining   map[string]bool
@@ -63,11 +65,13 @@ func (c *jobCluster) runControl(injector *crashpoints.PlanInjector) {
 		queues := taskqueue.New(elector, taskqueue.Config{Store: st})
 		jobs := jobcontroller.New(elector, jobcontroller.Config{Queues: queues, Hosts: process.Hosts(c), HostStates: c.hostStates, Placer: c})
 		c.mu.Lock()
-		c.control = jobs
+		c.control, c.crash = jobs, process.Crash
 		c.connection++
 		c.mu.Unlock()
 		elector.Run(ctx, queues.Task(), jobs.Task())
-		retry.Sleep(c.ctx, 300*time.Millisecond)
+		var downtime time.Duration
+		c.locked(func() { downtime, c.downtime = c.downtime, 0 })
+		retry.Sleep(c.ctx, downtime+300*time.Millisecond)
 	}
 }
 

@@ -58,6 +58,9 @@ func jobScenarios() []jobScenario {
 			run := c.startBoth()
 			c.loseHost("h2")
 			c.awaitOneRestart(run, 1) // the attempt counts
+			if r := c.await(run, job.Succeeded, "any"); len(r.Conditions) != 1 || r.Conditions[0].Reason != "HostLost" {
+				c.t.Errorf("conditions = %v, want HostLost", r.Conditions)
+			}
 		}},
 		{"drained host", job.Spec{Tasks: 2}, func(c *jobCluster) {
 			run := c.startBoth()
@@ -230,5 +233,21 @@ func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (calls [
 func TestJobs_WithoutFaults(t *testing.T) {
 	for _, s := range jobScenarios() {
 		t.Run(s.name, func(t *testing.T) { runJobScenario(t, s, nil) })
+	}
+}
+
+// A run whose task ended during an outage must be neither replaced nor a reason to skip the next.
+func TestJobs_RunThatEndedDuringAnOutageDoesNotOverlap(t *testing.T) {
+	for _, overlap := range []job.OverlapPolicy{job.OverlapSkip, job.OverlapReplace} {
+		runJobScenario(t, jobScenario{spec: job.Spec{Schedule: job.Schedule{Cron: "@hourly", Overlap: overlap}}, run: func(c *jobCluster) {
+			time.Sleep(time.Hour + time.Second)
+			c.locked(func() {
+				c.downtime = 70 * time.Minute
+				c.crash()
+			})
+			time.Sleep(71 * time.Minute)
+			c.await("j-20000101t010000", job.Succeeded, "0/0")
+			c.await("j-20000101t020000", job.Succeeded, "0/0")
+		}}, nil)
 	}
 }

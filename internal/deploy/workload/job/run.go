@@ -79,6 +79,8 @@ type Workers struct {
 	NextIndex int            `json:"nextIndex,omitempty"`
 	// Hosts lists every host that has had a slot, and so may have logs.
 	Hosts []string `json:"hosts,omitempty"`
+	// LostHosts lists the hosts whose slots were given up without a confirmed stop.
+	LostHosts []string `json:"lostHosts,omitempty"`
 }
 
 // Find returns the active or leaving slot with the given ID.
@@ -195,7 +197,9 @@ func (r Run) Place(n int, cs *service.ClusterState) (Workers, error) {
 		hosts = append(hosts, rev.Slots[i].Host)
 	}
 	slices.Sort(hosts)
-	return Workers{Slots: rev.Slots, Leaving: rev.Leaving, NextIndex: rev.NextIndex, Hosts: slices.Compact(hosts)}, err
+	w := r.Workers
+	w.Slots, w.Leaving, w.NextIndex, w.Hosts = rev.Slots, rev.Leaving, rev.NextIndex, slices.Compact(hosts)
+	return w, err
 }
 
 // Assignment returns the command that makes a host run the run's tasks in a slot.

@@ -220,7 +220,7 @@ func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
 		return nil
 	}
 	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
-		"Run `fairlead restart {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
+		"Run `"+r.Template.Kind.Command("restart")+" {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
 }
 
 // ActiveSlots returns the slots that may receive the revision's traffic and use its identity. These
