@@ -54,7 +54,7 @@ func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
 	for _, digest := range t.Artifacts() {
 		_, err := s.Bucket.Stat(ctx, BlobName(digest))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return errcode.New(errcode.Invalid, "use `fairlead deploy` to upload it",
+			return errcode.New(errcode.Invalid, "use `"+t.Kind.Command("deploy")+"` with the program to upload it",
 				"artifact %s has not been uploaded", digest)
 		}
 		if err != nil {
