@@ -114,7 +114,7 @@ func (f *bootstrapFlags) print(c *invocation, cfg bootstrap.Config, format func(
 			err = errcode.New(errcode.Invalid, hint, "cannot create a token for workload %s: %w", f.Workload, err)
 		}
 	case cfg.Servers[0].Socket == "":
-		fmt.Fprintln(c.env.Stderr, "note: this client is anonymous, so it cannot call services that restrict callers, and its request outcomes are ignored. To identify it, add --workload NAME (agent) or --identity DIR (relay).")
+		fmt.Fprintln(c.env.Stderr, "note: this client is anonymous, so it cannot call services that restrict callers, and its requests count for autoscaling but not for health checks. To identify it, add --workload NAME (agent) or --identity DIR (relay).")
 	}
 	if err != nil {
 		return err

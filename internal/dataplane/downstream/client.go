@@ -17,8 +17,8 @@ import (
 // Identity is the result of authenticating a client.
 type Identity struct {
 	authz.Caller
-	// Anonymous clients can use only services that allow all callers, and their request outcomes are
-	// discarded. Caller then only names the client in status output.
+	// Anonymous clients can use only services that allow all callers, and their requests count as demand
+	// but not as evidence of health. Caller then names the client, but grants nothing.
 	Anonymous bool
 }
 

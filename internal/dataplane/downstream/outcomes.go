@@ -31,13 +31,23 @@ func (h *Hub) View(id Identity, service string) *view.Service {
 	return nil
 }
 
-// Report queues a client's request counts for the control plane, and reports whether it accepted them.
-// It discards those of anonymous clients. The services must come from [Hub.View].
-func (h *Hub) Report(id Identity, zone string, loads []Load) bool {
-	if !id.Anonymous {
-		h.outcomes.add(id.Caller, zone, loads)
+// Report queues a client's request counts for the control plane. Those of an anonymous client count only
+// as demand. The services must come from [Hub.View].
+func (h *Hub) Report(id Identity, zone string, loads []Load) {
+	if id.Anonymous {
+		loads = demandOnly(loads)
 	}
-	return !id.Anonymous
+	h.outcomes.add(id.Caller, zone, loads)
+}
+
+// demandOnly returns loads without what could be evidence of health: the instances and the failures.
+func demandOnly(loads []Load) []Load {
+	out := make([]Load, len(loads))
+	for i, l := range loads {
+		requests := min(l.OK, outcome.MaxCount) + min(l.Failed, outcome.MaxCount)
+		out[i] = Load{Service: l.Service, Revision: l.Revision, Counts: Counts{OK: requests, InFlight: l.InFlight}}
+	}
+	return out
 }
 
 // outcomeBuffer sums request counts by caller, so that each caller sends one batch per second.

@@ -103,9 +103,10 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 	if len(loads) == 0 {
 		return
 	}
-	result := "anonymous"
-	if s.cfg.Hub.Report(n.identity, n.zone, loads) {
-		result = "accepted"
+	s.cfg.Hub.Report(n.identity, n.zone, loads)
+	result := "accepted"
+	if n.identity.Anonymous {
+		result = "anonymous"
 	}
 	s.metrics.reports.WithLabelValues(result).Inc()
 }

@@ -21,6 +21,6 @@ func newMetrics(r prometheus.Registerer) metrics {
 		nacks:     counter("nacks_total", "Updates that xDS clients rejected, by resource type.", "type"),
 		invalid:   counter("invalid_total", "Invalid messages, resource types and resource names received from xDS clients.", "kind"),
 		refused:   counter("streams_refused_total", "xDS streams that the server refused or closed, by reason.", "reason"),
-		reports:   counter("load_reports_total", "Load reports with requests, by result: accepted, or anonymous and therefore discarded.", "result"),
+		reports:   counter("load_reports_total", "Load reports with requests, by result: accepted, or anonymous and therefore counted only as demand.", "result"),
 	}
 }

@@ -481,7 +481,9 @@ func TestLoadReports(t *testing.T) {
 	}{
 		{"by endpoint", "web-token", "a", byEndpoint, &pb.ReportOutcomesRequest{Rows: []*pb.InstanceOutcomes{{Instance: "i2", Ok: 7, Failed: 3}}}},
 		{"by locality", "web-token", "canary---a", byLocality, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 7, Failed: 3, InFlight: 2}}}},
-		{"anonymous", "", "a", byEndpoint, nil},
+		{"anonymous by endpoint", "", "a", byEndpoint, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 10}}}},
+		{"anonymous by locality", "", "a", byLocality, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 10, InFlight: 2}}}},
+		{"anonymous and denied", "", "restricted", byLocality, nil},
 		{"denied", "job-token", "restricted", byEndpoint, nil},
 		{"unknown service", "web-token", "b", byEndpoint, nil},
 		{"unknown revision", "web-token", "a", &endpointv3.UpstreamLocalityStats{Locality: &corev3.Locality{SubZone: "\n/1"}, TotalErrorRequests: 1}, nil},
@@ -506,12 +508,13 @@ func TestLoadReports(t *testing.T) {
 				}})
 				time.Sleep(3 * time.Second)
 				var want []*pb.ReportOutcomesRequest
+				workload := map[string]string{"web-token": "web", "": "anonymous"}[tt.token]
 				if tt.want != nil {
-					tt.want.Workload, tt.want.Sequence = "web", 1
+					tt.want.Workload, tt.want.Sequence = workload, 1
 					want = append(want, tt.want)
 				}
-				if len(tt.want.GetLoads()) > 0 { // requests in flight are followed by one report of zero
-					want = append(want, &pb.ReportOutcomesRequest{Workload: "web", Sequence: 2, Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1"}}})
+				if loads := tt.want.GetLoads(); len(loads) > 0 && loads[0].GetInFlight() > 0 { // requests in flight are followed by one report of zero
+					want = append(want, &pb.ReportOutcomesRequest{Workload: workload, Sequence: 2, Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1"}}})
 				}
 				c.mu.Lock()
 				defer c.mu.Unlock()
