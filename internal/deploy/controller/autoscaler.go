@@ -108,7 +108,7 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 // applyLimits reduces a change of rev's count to what is safe and possible now.
 func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, cs *service.ClusterState) {
 	switch {
-	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), rev.Exclusive() && s.RolloutRunning():
+	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), !s.AutoscalerPlaces(rev) && s.RolloutRunning():
 		st.Count, st.Reason = st.current, reasonOperationInProgress
 	case st.Count > st.current:
 		if limit := max(rev.GrowthLimit(cs), st.current); st.Count > limit {

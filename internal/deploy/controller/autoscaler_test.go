@@ -292,6 +292,48 @@ func TestAutoscale_ExclusiveRevisionsNeverOverlap(t *testing.T) {
 	})
 }
 
+func TestAutoscale_HandoverToAnExclusiveRevisionKeepsTheOldOneStopped(t *testing.T) {
+	for name, edit := range map[string]func(*service.Desired){
+		"service": nil,
+		"pool": func(d *service.Desired) {
+			d.Template.Kind, d.Template.Queue = service.PoolWorkload, "mail"
+			d.Autoscaling = service.Autoscaling{Min: 1, Max: 20, TargetBacklog: 10}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAutoscaling(t, edit, func(r *scalingFixture) {
+				demand := 20
+				handOver := func(from, to string) {
+					t.Helper()
+					for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
+						if len(r.live(from)) > 0 && len(r.live(to)) > 0 {
+							t.Fatalf("%s and %s are both live\n%s", from, to, r.dump())
+						}
+						demand++
+						r.set(demand/2, false)
+					}
+					r.awaitCount(10*time.Second, to, (demand/2+9)/10)
+				}
+				deploy := func(handover string) {
+					r.update("hello", func(d service.Desired) (service.Desired, error) {
+						e := service.DeployEdit{Template: d.Template, Autoscaling: d.Autoscaling}
+						e.Template.Command, e.Template.Handover = []string{"next" + handover}, handover
+						return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision, "hello"))
+					})
+				}
+				deploy(service.HandoverExclusive)
+				handOver("hello-00001", "hello-00002")
+				deploy("")
+				handOver("hello-00002", "hello-00003")
+				if _, err := r.rollback("hello", "hello-00002"); err != nil {
+					t.Fatal(err)
+				}
+				handOver("hello-00003", "hello-00002")
+			})
+		})
+	}
+}
+
 func TestAutoscale_SettingsChangeKeepsOrClampsTheCount(t *testing.T) {
 	withAutoscaling(t, nil, func(r *scalingFixture) {
 		autoscale := func(low, high int) {

@@ -120,10 +120,22 @@ func (r Revision) GrowthLimit(cs *ClusterState) int {
 	return MaxInstances
 }
 
-// AutoscalerPlaces reports whether the autoscaler starts and stops r's instances itself. An exclusive
-// revision's instances must not start during a handover, so only the service's worker starts them.
+// AutoscalerPlaces reports whether the autoscaler starts and stops r's instances itself. Nothing may
+// start during an exclusive handover, so only the service's worker starts an exclusive revision, or one
+// that an exclusive revision may be replacing.
 func (s *Snapshot) AutoscalerPlaces(r Revision) bool {
-	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.mustStayStopped(r)
+	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.mustStayStopped(r) && !s.mayHandOverToExclusive()
+}
+
+// mayHandOverToExclusive reports whether an unfinished saga may stop the serving revisions to start an
+// exclusive one. A traffic saga does not record its targets, so any exclusive revision counts for it.
+func (s *Snapshot) mayHandOverToExclusive() bool {
+	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
+		r := d.Value
+		return r.Open() && slices.ContainsFunc(s.Revisions, func(rev Doc[Revision]) bool {
+			return rev.Value.Exclusive() && (r.Kind == WorkTraffic || r.Kind == WorkDeploy && r.Subject == rev.Value.Name)
+		})
+	})
 }
 
 // AutoscalerStops reports whether the autoscaler stops r's leaving slots, instead of a cleanup saga.
