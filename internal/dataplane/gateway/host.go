@@ -166,6 +166,7 @@ func (rt *requestRouter) withdrawInstance(h *host, id string) {
 		}
 		return
 	}
+	b.pool.Drain()
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
 	b.queue.executeLocked(b.queue.q.Terminate(id), nil)

@@ -231,7 +231,7 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 	if err := r.op.awaitReportsAfterElection(ctx, nil, rev.Leaving); err != nil {
 		return err
 	}
-	left, err := r.stopper.withdrawAndStop(ctx, nil, rev, "scaled down")
+	left, err := r.stopper.withdrawAndStop(ctx, nil, rev, service.StopScaledDown)
 	doc := r.op.snapshot().Revision(rev.Name) // it may have been resized meanwhile
 	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
 		return err

@@ -158,6 +158,18 @@ func TestAutoscale_FollowsDemandWithoutWritingHistory(t *testing.T) {
 	})
 }
 
+func TestAutoscale_ScaleDownDrainsForTheRequestTimeout(t *testing.T) {
+	withAutoscaling(t, func(d *service.Desired) { d.Template.RequestTimeout = 5 * time.Minute }, func(r *scalingFixture) {
+		r.set(20, false)
+		r.awaitCount(time.Second, "hello-00001", 2)
+		r.set(0, false)
+		r.awaitCount(70*time.Second, "hello-00001", 1)
+		if !slices.ContainsFunc(r.hosts.Commands(), func(c hosttest.Command) bool { return c.Drain == 5*time.Minute }) {
+			t.Errorf("no stop drains for the request timeout: %v", r.hosts.Commands())
+		}
+	})
+}
+
 // knative/serving 3771: absent metrics shrank services to their minimum.
 func TestAutoscale_MissingReportsAndLeaderChangeKeepTheCount(t *testing.T) {
 	withAutoscaling(t, nil, func(r *scalingFixture) {

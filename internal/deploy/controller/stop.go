@@ -123,6 +123,10 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cs := st.op.clusterState()
+	drain := rev.Template.DrainTime()
+	if reason == service.StopScaledDown {
+		drain = rev.Template.ScaleDownDrainTime()
+	}
 	var mu sync.Mutex
 	var stopped []string
 	err := forEachParallel(rev.Leaving, func(s service.Slot) error {
@@ -132,7 +136,7 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		}
 		if connected {
 			err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, service.Stop{
-				Slot: s.ID, RevisionUID: rev.UID, Drain: rev.Template.DrainTime(), Reason: reason,
+				Slot: s.ID, RevisionUID: rev.UID, Drain: drain, Reason: reason,
 				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
 			})
 			if err != nil {

@@ -4,7 +4,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
@@ -33,6 +35,8 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	}
 	if !sv.awaitDrained(inst, started.Add(timeout)) {
 		sv.log.Warn("drain timed out; requests may still be in flight", "instance", inst.rec.ID, "drain", timeout)
+	} else if limit := inst.rec.Assignment.Template.ScaleDownDrainTime(); !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
+		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
@@ -65,6 +69,39 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 			return false
 		}
 	}
+}
+
+const connectionPollInterval = 250 * time.Millisecond
+
+// awaitConnectionsClosed waits for the requests that resolvers and xDS clients sent directly to an
+// instance, if it is being stopped for lack of demand. The host cannot see these requests, so it waits
+// for their connections. It returns false at the deadline.
+func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
+	for sv.mayAwaitConnections(inst, reason) && process.HasConnection(inst.addr) && !sv.exceedsDrainLimit(inst) {
+		if !time.Now().Before(deadline) {
+			return false
+		}
+		if !retry.Sleep(sv.ctx, connectionPollInterval) {
+			break
+		}
+	}
+	return true
+}
+
+// mayAwaitConnections reports whether the instance is stopping for lack of demand, and neither the
+// host's shutdown, another stop nor the slot's next process is waiting for it to exit.
+func (sv *supervisor) mayAwaitConnections(inst *instance, reason string) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	s := sv.slots[inst.slotID()]
+	switch {
+	case s == nil || sv.closing || !inst.hasPort():
+		return false
+	case reason != reasonSleep:
+		return reason == service.StopScaledDown
+	}
+	exclusive := inst.rec.Assignment.Template.Handover == service.HandoverExclusive
+	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
 }
 
 // maxDrainingRevisions limits how many revisions of a service can drain at once, for example because

@@ -2,9 +2,12 @@ package host_test
 
 import (
 	"fmt"
+	"net"
+	"slices"
 	"testing"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
@@ -54,5 +57,52 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 		if running()[name(n)] == "" {
 			t.Errorf("%s was stopped too", name(n))
 		}
+	}
+}
+
+func TestDrain_StopForLackOfDemandWaitsForDirectConnections(t *testing.T) {
+	stop := func(reason string) func(*fixture, service.Assignment) error {
+		return func(r *fixture, a service.Assignment) error {
+			return r.Stop(service.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
+		}
+	}
+	sleep := func(r *fixture, a service.Assignment) error {
+		a.Sleep = a.Sleep.Sleep()
+		return r.Assign(a)
+	}
+	for _, tt := range []struct {
+		name    string
+		stop    func(*fixture, service.Assignment) error
+		timeout time.Duration
+		waits   bool
+	}{
+		{"scale-down", stop(service.StopScaledDown), time.Hour, true},
+		{"sleep", sleep, time.Hour, true},
+		{"scale-down past the deadline", stop(service.StopScaledDown), time.Millisecond, false},
+		{"sleep past the deadline", sleep, time.Millisecond, false},
+		{"other stop", stop("replaced"), time.Hour, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			r, a := startHost(t), assignment(tenCreditTemplate())
+			a.Template.Drain, a.Template.RequestTimeout = time.Millisecond, tt.timeout
+			r.assign(t, a.Template)
+			address := r.awaitLive(t).GetAddress()
+			conn, err := net.Dial("tcp", address)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if err := tt.stop(r, a); err != nil {
+				t.Fatal(err)
+			}
+			if tt.waits {
+				time.Sleep(500 * time.Millisecond)
+				get(t, address, "/")
+				conn.Close()
+			}
+			waitFor(t, "the process exits", func() bool {
+				return !slices.ContainsFunc(r.Reports(), func(i *pb.InstanceReport) bool { return i.GetState() != "dormant" })
+			})
+		})
 	}
 }

@@ -13,6 +13,9 @@ import (
 // A sleeping slot keeps its assignment but runs no process. The leader puts it to sleep, and the host
 // wakes it as soon as a gateway reports queued requests for its request group. See docs/adr/0052.
 
+// reasonSleep is the reason for stopping the instances of a sleeping slot.
+const reasonSleep = "scaled to zero"
+
 func newWakeLatency(host string, r *prometheus.Registry) prometheus.Histogram {
 	h := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "fairlead_host_wake_seconds", ConstLabels: prometheus.Labels{"host": host},
@@ -85,7 +88,7 @@ func (s *slot) sleepActionLocked() slotAction {
 		case inst.state == fleet.InstanceExited:
 			return slotAction{remove: inst}
 		case !inst.stopping:
-			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "scaled to zero"}
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: reasonSleep}
 		}
 	}
 	return slotAction{}
@@ -101,14 +104,18 @@ func (sv *supervisor) drainsForSleep(inst *instance) bool {
 	if s == nil || s.rec.Stop != nil || sv.closing || inst.failedCheck != "" || a.Template.Handover == service.HandoverExclusive {
 		return false
 	}
-	stopping := 0
-	for _, other := range s.instances {
-		if other.running() && other.stopping {
-			stopping++
+	now := s.rec.Assignment
+	return s.countStoppingLocked() == 1 && a.Sleep < now.Sleep && a.RestartGeneration == now.RestartGeneration && sameRevisionUID(a, now)
+}
+
+// countStoppingLocked returns how many of the slot's processes are being stopped.
+func (s *slot) countStoppingLocked() (n int) {
+	for _, inst := range s.instances {
+		if inst.running() && inst.stopping {
+			n++
 		}
 	}
-	now := s.rec.Assignment
-	return stopping == 1 && a.Sleep < now.Sleep && a.RestartGeneration == now.RestartGeneration && sameRevisionUID(a, now)
+	return n
 }
 
 // delaysWakeUp reports whether removing inst would compete for the disk with current, its successor,

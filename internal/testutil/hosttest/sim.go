@@ -58,10 +58,11 @@ type Command struct {
 	// Kind is "prepare", "assign", "stop" or "release", which permits the host to exit. It is "release
 	// empty" if the controller gave that permission because it saw no instances on the host.
 	Kind              string
-	Slot              string // set for assign and stop
-	Revision          string // set for prepare and assign
-	RestartGeneration int32  // set for assign; an increase restarts the slot's instance
-	Err               error  // non-nil if rejected
+	Slot              string        // set for assign and stop
+	Revision          string        // set for prepare and assign
+	RestartGeneration int32         // set for assign; an increase restarts the slot's instance
+	Drain             time.Duration // set for stop
+	Err               error         // non-nil if rejected
 }
 
 // Sim simulates a fleet of hosts deterministically in memory. It uses only timers, so it works in a
@@ -201,7 +202,7 @@ func (s *Sim) Assign(ctx context.Context, epoch view.Epoch, hostName string, a s
 
 // Stop tells a host to drain and stop a slot's instances, and then to delete the slot.
 func (s *Sim) Stop(ctx context.Context, epoch view.Epoch, hostName string, st service.Stop) error {
-	c := Command{Epoch: epoch, Host: hostName, Kind: "stop", Slot: st.Slot}
+	c := Command{Epoch: epoch, Host: hostName, Kind: "stop", Slot: st.Slot, Drain: st.Drain}
 	return s.sendAndWait(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 

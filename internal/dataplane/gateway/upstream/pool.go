@@ -36,6 +36,7 @@ type Pool struct {
 	http2Dial chan struct{} // semaphore that lets concurrent requests share a new connection
 
 	reads, bytes atomic.Uint64
+	draining     atomic.Bool
 
 	mu     sync.Mutex
 	open   map[*conn]struct{}
@@ -189,12 +190,16 @@ func (p *Pool) forget(c *conn) {
 	delete(p.open, c)
 }
 
+// Drain makes idle HTTP/2 connections expire after MaxIdle too, because the instance's host may be
+// waiting for them to close.
+func (p *Pool) Drain() { p.draining.Store(true) }
+
 // CloseExpired closes the connections that have been idle for too long. Call it periodically.
 func (p *Pool) CloseExpired() {
 	var closing []*conn
 	expired := func(c *conn) bool {
 		limit := MaxIdle
-		if c.http2 {
+		if c.http2 && !p.draining.Load() {
 			limit = maxIdleHTTP2
 		}
 		if _, open := p.open[c]; open && (c.streams > 0 || time.Since(c.lastUsed) < limit) {

@@ -88,6 +88,11 @@ func adsSource() *corev3.ConfigSource {
 // noLimit replaces the clients' default limits of 1,024 connections and requests.
 const noLimit = 1 << 30
 
+// upstreamIdleTimeout is how long Envoy keeps a connection without requests. It does not close those to
+// an unhealthy endpoint by itself, and a host waits for them before it stops a surplus instance. The
+// value is below the common server timeout of 5 s, so that the two ends do not close at once.
+const upstreamIdleTimeout = 4 * time.Second
+
 func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 	c := &clusterv3.Cluster{
 		Name:                 t.String(),
@@ -112,14 +117,20 @@ func cluster(t target, protocol view.Protocol) *clusterv3.Cluster {
 		}}},
 		LrsServer: &corev3.ConfigSource{ConfigSourceSpecifier: &corev3.ConfigSource_Self{Self: &corev3.SelfConfigSource{}}},
 	}
-	if protocol == view.HTTP2 || protocol == view.GRPC {
-		options := &upstreamv3.HttpProtocolOptions{UpstreamProtocolOptions: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_{
-			ExplicitHttpConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
-				ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: &corev3.Http2ProtocolOptions{}},
-			},
-		}}
-		c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
+	if protocol == view.TCP {
+		return c
 	}
+	version := &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig{
+		ProtocolConfig: &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_HttpProtocolOptions{HttpProtocolOptions: &corev3.Http1ProtocolOptions{}},
+	}
+	if protocol == view.HTTP2 || protocol == view.GRPC {
+		version.ProtocolConfig = &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_Http2ProtocolOptions{Http2ProtocolOptions: &corev3.Http2ProtocolOptions{}}
+	}
+	options := &upstreamv3.HttpProtocolOptions{
+		CommonHttpProtocolOptions: &corev3.HttpProtocolOptions{IdleTimeout: durationpb.New(upstreamIdleTimeout)},
+		UpstreamProtocolOptions:   &upstreamv3.HttpProtocolOptions_ExplicitHttpConfig_{ExplicitHttpConfig: version},
+	}
+	c.TypedExtensionProtocolOptions = map[string]*anypb.Any{string(proto.MessageName(options)): pack(options)}
 	return c
 }
 

@@ -11,6 +11,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	upstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
 	"github.com/google/go-cmp/cmp"
@@ -68,8 +69,10 @@ func TestUpdates_EndpointsFollowChangedCluster(t *testing.T) {
 		x := startEnvoy(c, delta, t.TempDir())
 		c.publish("a", view.Attributes{Protocol: view.GRPC}, endpoint(1), endpoint(2))
 		x.expect("CDS a", "EDS a")
-		if len(x.cluster("a").GetTypedExtensionProtocolOptions()) != 1 {
-			t.Error("the cluster of a gRPC service does not use HTTP/2")
+		var options upstreamv3.HttpProtocolOptions
+		err := x.cluster("a").GetTypedExtensionProtocolOptions()["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"].UnmarshalTo(&options)
+		if err != nil || options.GetExplicitHttpConfig().GetHttp2ProtocolOptions() == nil || options.GetCommonHttpProtocolOptions().GetIdleTimeout() == nil {
+			t.Errorf("the cluster of a gRPC service has options %v, %v; want HTTP/2 and an idle timeout", &options, err)
 		}
 		c.publish("a", view.Attributes{Protocol: view.TCP}, endpoint(1), endpoint(2))
 		if x.acceptAll(); x.networkFilter() != "envoy.filters.network.tcp_proxy" {

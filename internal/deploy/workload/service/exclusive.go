@@ -39,6 +39,9 @@ func (f strayFinder) gracePeriod(i fleet.Instance) time.Duration {
 		return 0 // requests are queued until the strays have stopped
 	case primary.Exclusive() && i.State != fleet.InstanceDraining:
 		return exclusiveStrayGracePeriod
+	case i.State == fleet.InstanceDraining && f.snapshot.Autoscaled(): // it may have been scaled down
+		t := f.snapshot.Revision(i.Revision).Value.Template
+		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())
 	}
 	return StrayGracePeriod
 }

@@ -81,9 +81,13 @@ type Stop struct {
 	Drain       time.Duration `json:"drain"` // zero means 30 s
 	// KeepLogs retains the end of the slot's logs after its processes are removed.
 	KeepLogs bool `json:"keepLogs,omitempty"`
-	// Reason appears in logs and status output.
+	// Reason appears in logs and status output. See also [StopScaledDown].
 	Reason string `json:"reason,omitempty"`
 }
+
+// StopScaledDown is the reason for the autoscaler's stops. It makes the host also wait, within
+// Stop.Drain, for the connections of clients that bypass gateways.
+const StopScaledDown = "scaled down"
 
 // ExitPermission allows a host that is shutting down to exit. Empty is true if the host has no
 // instances left. Otherwise, Reason explains why they cannot be moved first.
