@@ -28,6 +28,12 @@ func (f autoscalingFlags) check(fixed *int32) error {
 		return service.ErrCountAndAutoscaling
 	case f.MaxInstances != nil && *f.MaxInstances < 1:
 		return errcode.New(errcode.Invalid, "set --max-instances to 1 or more", "invalid maximum instance count %d", *f.MaxInstances)
+	case f.TargetConcurrency != nil && *f.TargetConcurrency < 1:
+		return errcode.New(errcode.Invalid, "set --target-concurrency to 1 or more", "invalid target concurrency %d", *f.TargetConcurrency)
+	case f.targetBacklog != nil && *f.targetBacklog < 1:
+		return errcode.New(errcode.Invalid, "set --target-backlog to 1 or more", "invalid target backlog %d", *f.targetBacklog)
+	case f.IdleTimeout != nil && *f.IdleTimeout <= 0:
+		return errcode.New(errcode.Invalid, "set --idle-timeout to 1s or more", "invalid idle timeout %s", *f.IdleTimeout)
 	}
 	return nil
 }

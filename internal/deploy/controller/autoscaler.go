@@ -89,7 +89,7 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 	}
 	st := scalingStatus{
 		service: s.Service, revision: rev.Name, settings: s.EffectiveDesired().Autoscaling, queue: rev.Template.Queue,
-		spec: s.ScalingSpec(rev), current: s.InstanceCount(rev), missing: demand.Missing,
+		spec: s.ScalingSpec(rev), current: s.InstanceCount(rev), missing: demand.Missing, asleep: s.Catalog.Value.Sleep.Asleep(),
 	}
 	st.Decision = state.scaler.Decide(st.spec, st.current, autoscale.Sample{
 		At: time.Since(a.cluster.termStart), Demand: demand.ByRevision[rev.Name],

@@ -35,6 +35,7 @@ type scalingStatus struct {
 	settings          service.Autoscaling
 	spec              autoscale.Spec
 	current           int       // the count before the decision
+	asleep            bool      // the service is scaled to zero, although the revision keeps a slot
 	missing           []string  // the sources whose demand is unknown
 	shortage          error     // set for reasonNoCapacity
 	shortSince        time.Time // since when Count has been below Needed, if it is
@@ -55,6 +56,9 @@ func (st *scalingStatus) direction() string {
 
 // describe explains the count.
 func (st *scalingStatus) describe() alert.Alert {
+	if st.asleep && st.Needed == 0 {
+		return alert.New(service.ReasonAsleep, "{revision} is scaled to 0 (range {range}) until the next request.", st.revision, st.settings)
+	}
 	unit, command := "concurrent requests", "fairlead scale"
 	if st.queue != "" {
 		unit, command = "unfinished tasks in queue "+st.queue, "fairlead pool scale"

@@ -153,6 +153,15 @@ func TestSleep_LeaderChangeWakesNothing(t *testing.T) {
 	})
 }
 
+func TestSleep_ExplainsTheCountAsZero(t *testing.T) {
+	runSleepScenario(t, deployAndSleep, func(w *cluster) {
+		time.Sleep(time.Second)
+		if got := w.current.ScalingReasons("hello"); len(got) != 1 || got[0].Reason != service.ReasonAsleep {
+			w.t.Errorf("reasons = %v, want %s", got, service.ReasonAsleep)
+		}
+	})
+}
+
 func TestSleep_NeedsReportsAndAGateway(t *testing.T) {
 	for name, set := range map[string]func(w *cluster, broken bool){
 		"reports missing": func(w *cluster, broken bool) { w.traffic.update(func() { w.traffic.silent = broken }) },
