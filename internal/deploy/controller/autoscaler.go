@@ -89,7 +89,7 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 	}
 	st := scalingStatus{
 		service: s.Service, revision: rev.Name, settings: s.EffectiveDesired().Autoscaling, queue: rev.Template.Queue,
-		spec: s.ScalingSpec(rev), current: s.InstanceCount(rev), missing: demand.Missing,
+		spec: s.ScalingSpec(rev), current: s.InstanceCount(rev), missing: demand.Missing, asleep: s.Catalog.Value.Sleep.Asleep(),
 	}
 	st.Decision = state.scaler.Decide(st.spec, st.current, autoscale.Sample{
 		At: time.Since(a.cluster.termStart), Demand: demand.ByRevision[rev.Name],
@@ -108,7 +108,7 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 // applyLimits reduces a change of rev's count to what is safe and possible now.
 func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, cs *service.ClusterState) {
 	switch {
-	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), rev.Exclusive() && s.RolloutRunning():
+	case s.AutoscalingSuspended(cs), st.Count < st.current && s.InstancesInUseBySaga(), !s.AutoscalerPlaces(rev) && s.RolloutRunning():
 		st.Count, st.Reason = st.current, reasonOperationInProgress
 	case st.Count > st.current:
 		if limit := max(rev.GrowthLimit(cs), st.current); st.Count > limit {
@@ -231,7 +231,7 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 	if err := r.op.awaitReportsAfterElection(ctx, nil, rev.Leaving); err != nil {
 		return err
 	}
-	left, err := r.stopper.withdrawAndStop(ctx, nil, rev, "scaled down")
+	left, err := r.stopper.withdrawAndStop(ctx, nil, rev, service.StopScaledDown)
 	doc := r.op.snapshot().Revision(rev.Name) // it may have been resized meanwhile
 	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
 		return err

@@ -11,6 +11,7 @@ import (
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
 	endpointv3 "github.com/envoyproxy/go-control-plane/envoy/config/endpoint/v3"
+	upstreamv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/upstreams/http/v3"
 	discoveryv3 "github.com/envoyproxy/go-control-plane/envoy/service/discovery/v3"
 	loadstatsv3 "github.com/envoyproxy/go-control-plane/envoy/service/load_stats/v3"
 	"github.com/google/go-cmp/cmp"
@@ -68,8 +69,10 @@ func TestUpdates_EndpointsFollowChangedCluster(t *testing.T) {
 		x := startEnvoy(c, delta, t.TempDir())
 		c.publish("a", view.Attributes{Protocol: view.GRPC}, endpoint(1), endpoint(2))
 		x.expect("CDS a", "EDS a")
-		if len(x.cluster("a").GetTypedExtensionProtocolOptions()) != 1 {
-			t.Error("the cluster of a gRPC service does not use HTTP/2")
+		var options upstreamv3.HttpProtocolOptions
+		err := x.cluster("a").GetTypedExtensionProtocolOptions()["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"].UnmarshalTo(&options)
+		if err != nil || options.GetExplicitHttpConfig().GetHttp2ProtocolOptions() == nil || options.GetCommonHttpProtocolOptions().GetIdleTimeout() == nil {
+			t.Errorf("the cluster of a gRPC service has options %v, %v; want HTTP/2 and an idle timeout", &options, err)
 		}
 		c.publish("a", view.Attributes{Protocol: view.TCP}, endpoint(1), endpoint(2))
 		if x.acceptAll(); x.networkFilter() != "envoy.filters.network.tcp_proxy" {
@@ -481,7 +484,9 @@ func TestLoadReports(t *testing.T) {
 	}{
 		{"by endpoint", "web-token", "a", byEndpoint, &pb.ReportOutcomesRequest{Rows: []*pb.InstanceOutcomes{{Instance: "i2", Ok: 7, Failed: 3}}}},
 		{"by locality", "web-token", "canary---a", byLocality, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 7, Failed: 3, InFlight: 2}}}},
-		{"anonymous", "", "a", byEndpoint, nil},
+		{"anonymous by endpoint", "", "a", byEndpoint, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 10}}}},
+		{"anonymous by locality", "", "a", byLocality, &pb.ReportOutcomesRequest{Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1", Ok: 10, InFlight: 2}}}},
+		{"anonymous and denied", "", "restricted", byLocality, nil},
 		{"denied", "job-token", "restricted", byEndpoint, nil},
 		{"unknown service", "web-token", "b", byEndpoint, nil},
 		{"unknown revision", "web-token", "a", &endpointv3.UpstreamLocalityStats{Locality: &corev3.Locality{SubZone: "\n/1"}, TotalErrorRequests: 1}, nil},
@@ -506,12 +511,13 @@ func TestLoadReports(t *testing.T) {
 				}})
 				time.Sleep(3 * time.Second)
 				var want []*pb.ReportOutcomesRequest
+				workload := map[string]string{"web-token": "web", "": "anonymous"}[tt.token]
 				if tt.want != nil {
-					tt.want.Workload, tt.want.Sequence = "web", 1
+					tt.want.Workload, tt.want.Sequence = workload, 1
 					want = append(want, tt.want)
 				}
-				if len(tt.want.GetLoads()) > 0 { // requests in flight are followed by one report of zero
-					want = append(want, &pb.ReportOutcomesRequest{Workload: "web", Sequence: 2, Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1"}}})
+				if loads := tt.want.GetLoads(); len(loads) > 0 && loads[0].GetInFlight() > 0 { // requests in flight are followed by one report of zero
+					want = append(want, &pb.ReportOutcomesRequest{Workload: workload, Sequence: 2, Loads: []*pb.RevisionLoad{{Service: "a", Revision: "r1"}}})
 				}
 				c.mu.Lock()
 				defer c.mu.Unlock()
