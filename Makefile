@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := build
 TOOL := go tool -modfile=tools/go.mod
 # Packages in bench/ to lint. ./fanout is omitted to avoid compiling Envoy's API.
-BENCH_PKGS := . ./backend ./grpcbackend
+BENCH_PKGS := . ./backend ./grpcbackend ./queueworker
 # scripts/deps.sh installs programs in these directories.
 export PATH := $(PATH):/usr/sbin:/sbin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/fairlead-dev/bin
 export GOFLAGS := -buildvcs=false
