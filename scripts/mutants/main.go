@@ -130,7 +130,11 @@ func (m *mutant) writeOverlay(dir string) (string, error) {
 		if err := os.WriteFile(path, []byte(source), 0o600); err != nil {
 			return "", err
 		}
-		replace[file] = path
+		original, err := filepath.Abs(file) // a test runs its builds in its own directory
+		if err != nil {
+			return "", err
+		}
+		replace[original] = path
 	}
 	b, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
