@@ -17,7 +17,7 @@ const (
 
 // benchLargeRun starts a run of a million tasks in a new cluster, and lets it execute for a while.
 func benchLargeRun(ctx context.Context, b *bench) (*section, error) {
-	window := 5 * b.sampleDuration
+	window := 10 * b.sampleDuration
 	var accepted, grown []float64
 	for range b.runs {
 		took, kib, err := b.measureLargeRun(ctx, window)
@@ -32,13 +32,13 @@ func benchLargeRun(ctx context.Context, b *bench) (*section, error) {
 	t.addResult("peak growth of anonymous memory", formatMedianRange(grown, "%.1f MiB"),
 		fmt.Sprintf("≤ %d MiB", maxRunGrowthKiB>>10), slices.Max(grown) <= maxRunGrowthKiB>>10)
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf("The time is that of the command `fairlead job run`. "+
-		"Memory is RssAnon of `fairlead up`, which includes the host, during the run's first %s at the default parallelism.", window)}}, nil
+		"Memory is RssAnon of `fairlead control`, with the host in another process, during the run's first %s at the default parallelism.", window)}}, nil
 }
 
 var someTasksSucceeded = regexp.MustCompile(`"succeeded": [1-9]`)
 
 func (b *bench) measureLargeRun(ctx context.Context, window time.Duration) (accepted time.Duration, grownKiB int64, _ error) {
-	c, err := b.startCluster(ctx)
+	c, err := b.startFleet(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
