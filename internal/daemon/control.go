@@ -185,6 +185,7 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	if err != nil {
 		return err
 	}
+	setGCPercent(controlGCPercent)
 	// Validate the options before creating anything.
 	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err

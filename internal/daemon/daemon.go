@@ -172,6 +172,9 @@ func setCloseOnExec() error {
 // garbage collection dominates a busy gateway's slowest requests (see bench/RESULTS.md).
 const gcPercent = 400
 
+// controlGCPercent is the default GOGC value of a control plane that runs without a gateway.
+const controlGCPercent = 200
+
 // agentGCPercent is the default GOGC value of an agent, which runs on every machine and proxies no
 // requests.
 const agentGCPercent = 25
