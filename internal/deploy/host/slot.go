@@ -17,8 +17,9 @@ import (
 )
 
 // slot is an assignment to keep one instance running, across restarts. One goroutine supervises each
-// slot. All fields are guarded by supervisor.mu.
+// slot. Mutable fields are guarded by supervisor.mu.
 type slot struct {
+	name string // the slot's ID; immutable
 	rec  slotRecord
 	wake chan struct{}
 	// instances is ordered oldest first. At most two are running. One that failed stays listed until a
@@ -38,9 +39,11 @@ type slot struct {
 	wakeUnsaved bool
 }
 
-func (s *slot) id() string { return s.rec.Assignment.Slot }
+func (s *slot) id() string { return s.name }
 
-func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}, 1)} }
+func newSlot(r slotRecord) *slot {
+	return &slot{name: r.Assignment.Slot, rec: r, wake: make(chan struct{}, 1)}
+}
 
 func (s *slot) wakeSupervisor() { notify.Signal(s.wake) }
 
