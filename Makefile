@@ -15,8 +15,9 @@ GOTEST = go test -vet=off -timeout 45m -p $(JOBS) -parallel $(JOBS) $(TESTFLAGS)
 # The race detector can crash when two threads fire timers of one synctest bubble
 # (https://go.dev/issue/78156). It still finds races with -cpu 1, and child processes use all CPUs.
 RACE := -race -cpu 1
+# The tag cloud marks tests that start Kubernetes, an S3 server or an AWS emulator. They need root.
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.
-ALL_TAGS := integration,slow,privileged,xds
+ALL_TAGS := integration,slow,privileged,xds,cloud
 CRASHPOINTS := ./internal/testutil/crashpoints
 
 .PHONY: build

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
 )
@@ -42,6 +43,10 @@ const hangTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	reaper.Start()
+	if dir := os.Getenv(binariesEnv); netns.Inside() {
+		setBinaries(dir)
+		os.Exit(m.Run())
+	}
 	dir, err := os.MkdirTemp("", "fairlead-e2e")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -57,9 +62,17 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func buildAll(dir string) error {
+// binariesEnv passes the directory of the built programs to tests that run in a child process.
+const binariesEnv = "FAIRLEAD_TEST_BINARIES"
+
+func setBinaries(dir string) {
 	fairlead, testapp, testapp2 = filepath.Join(dir, "fairlead"), filepath.Join(dir, "testapp"), filepath.Join(dir, "v2", "testapp")
 	testcaller = filepath.Join(dir, "testcaller")
+}
+
+func buildAll(dir string) error {
+	setBinaries(dir)
+	os.Setenv(binariesEnv, dir)
 	for _, args := range [][]string{
 		{raceFlag, "-o", fairlead, "../cmd/fairlead"},
 		{"-o", testapp, "./testapp"},

@@ -9,10 +9,11 @@ containers=(runc slirp4netns newuidmap unshare nsenter)
 integration=(
   gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox dig "${containers[@]}"
 )
+cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
-  all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns) ;;
-  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy "${containers[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
+  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 
@@ -28,7 +29,12 @@ declare -A debian_package=(
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
   [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
-declare -A conda_version=([caddy]=2.11.2 [traefik]=3.7.1 [grpcurl]=1.9.3)
+declare -A conda_package=(
+  [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16
+  [kube-apiserver]=kubernetes-server==1.34.3 [kube-controller-manager]=kubernetes-server==1.34.3
+  [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
+  [moto_server]=moto==5.1.22
+)
 declare -A go_tool=([h2spec]=github.com/summerwind/h2spec/cmd/h2spec [coredns]=./tools/coredns)
 
 cache=${XDG_CACHE_HOME:-${HOME:-}/.cache}/fairlead-dev
@@ -63,8 +69,8 @@ install_debian() {
 }
 
 install_conda() {
-  local program=$1 version=${conda_version[$1]}
-  local prefix=$cache/$program-$version
+  local program=$1 package=${conda_package[$1]}
+  local prefix=$cache/${package/==/-} version=${package#*==}
   if ! have micromamba; then
     echo "$program is missing; put version $version on PATH," \
       "or install micromamba (https://mamba.readthedocs.io) and try again" >&2
@@ -72,7 +78,7 @@ install_conda() {
   fi
   echo "installing: $program $version"
   mkdir -p "$cache/bin" &&
-    quietly micromamba create -y -p "$prefix" --override-channels -c conda-forge "$program==$version" &&
+    { [ -x "$prefix/bin/$program" ] || quietly micromamba create -y -p "$prefix" --override-channels -c conda-forge "$package"; } &&
     ln -sf "$prefix/bin/$program" "$cache/bin/"
 }
 
@@ -131,7 +137,7 @@ status=0 packages=()
 for program in "${need[@]}"; do
   if have "$program"; then
     continue
-  elif [ -n "${conda_version[$program]:-}" ]; then
+  elif [ -n "${conda_package[$program]:-}" ]; then
     install_conda "$program" || status=1
   elif [ -n "${go_tool[$program]:-}" ]; then
     install_go "$program" || status=1

@@ -1,0 +1,68 @@
+package orchestrator
+
+import (
+	"context"
+	"time"
+)
+
+// Provider reads the instances of one Kubernetes cluster, ECS cluster or set of Auto Scaling groups.
+type Provider interface {
+	// Run reports to r until ctx ends. It retries failures itself.
+	Run(ctx context.Context, r Reporter)
+	// MaxLag is the longest time between calls to Replace or Heartbeat while the provider works.
+	MaxLag() time.Duration
+}
+
+// Reporter receives one provider's reports. It is safe for concurrent use, keeps the slices and maps
+// that it is given, and blocks only in AwaitWithdrawal.
+type Reporter interface {
+	// Replace sets all instances, by service, from a complete listing that was just fetched. It ends
+	// a failure. Never call it with a partial listing: omitted instances are removed.
+	Replace(services map[string]Service)
+	// Update sets the instances of one service after an event. It is ignored before the first Replace.
+	Update(name string, service Service)
+	// Delete removes a service that the orchestrator no longer declares.
+	Delete(name string)
+	// Heartbeat records that the reported instances are still current. It ends a failure.
+	Heartbeat()
+	// Fail records that the orchestrator cannot be read. No instance is removed. err should come from
+	// package remote, so that it has a reason and a remedy.
+	Fail(err error)
+	// SetProblem records a fault that affects only subject, such as a Service with an invalid
+	// annotation. A nil err clears it.
+	SetProblem(subject string, err error)
+	// RelistRequested receives a value when a mass removal needs confirmation. The provider should
+	// then fetch a new listing from the orchestrator, not from a cache, and call Replace.
+	RelistRequested() <-chan struct{}
+	// AwaitWithdrawal blocks until no client routes to the workload's instances, or ctx ends. Report
+	// them as Terminating first. Clients that do not acknowledge delay it by a limited time.
+	AwaitWithdrawal(ctx context.Context, workload string) error
+}
+
+// Service holds the instances that one provider has for a service. It may be empty.
+type Service struct {
+	Instances []Instance
+	// Stopped lists workloads that the orchestrator has confirmed to be stopped or deleted, for example
+	// by an event. Their omission from Instances needs no confirmation. So does that of an instance
+	// that was Terminating, or whose workload has a new instance.
+	Stopped []string
+}
+
+// Instance is one port of a pod, task or virtual machine.
+type Instance struct {
+	// Key identifies the process within the source and service, and is never reused. An example is a
+	// pod's UID, restart count and port. The instance's ID is derived from it.
+	Key string
+	// Workload is what the instance's credentials attest to: a pod's UID, an ECS task's ID or an EC2
+	// instance's ID.
+	Workload string
+	// Name is shown to operators, such as "NAMESPACE/POD".
+	Name     string
+	Address  string // IP:PORT
+	Zone     string
+	Revision string // such as a pod template hash or a task definition; may be empty
+	// Ready is the orchestrator's opinion. It is health evidence, and never deregisters the instance.
+	Ready bool
+	// Terminating withdraws the instance at once.
+	Terminating bool
+}

@@ -1,0 +1,55 @@
+// Package netns runs a test in a network namespace of its own, so that the test can use addresses
+// that look like those of pods and virtual machines. It needs root and the ip program.
+package netns
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+const marker = "FAIRLEAD_TEST_NETNS"
+
+// Inside reports whether this process was started by Enter.
+func Inside() bool { return os.Getenv(marker) != "" }
+
+// Enter runs the top-level test t again in a child process with a new network namespace, and returns
+// false when the child has finished. In the child it returns true. Use it as the test's first line:
+//
+//	if !netns.Enter(t) {
+//		return
+//	}
+//
+// In the namespace, every address in 10.0.0.0/8 is local, and no other machine is reachable.
+func Enter(t *testing.T) bool {
+	t.Helper()
+	if Inside() {
+		if err := Configure(); err != nil {
+			t.Fatal(err)
+		}
+		return true
+	}
+	run := "^" + regexp.QuoteMeta(t.Name()) + "$"
+	if _, subtests, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
+		run += "/" + subtests
+	}
+	cmd := exec.Command(os.Args[0], "-test.run="+run, "-test.v", "-test.timeout="+flag.Lookup("test.timeout").Value.String())
+	cmd.Env = append(os.Environ(), marker+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	if err := cmd.Run(); err != nil {
+		t.Errorf("the test failed in its network namespace: %v", err)
+	}
+	return false
+}
+
+// Configure sets up the loopback interface of a new network namespace. Call it only inside one.
+func Configure() error {
+	cmd := exec.Command("ip", "-batch", "-")
+	cmd.Stdin, cmd.Stderr = strings.NewReader("link set lo up\nroute replace local 10.0.0.0/8 dev lo\n"), os.Stderr
+	return cmd.Run()
+}
