@@ -85,7 +85,7 @@ type commands struct {
 	Unexpose  unexposeCmd  `cmd:"" minor:"" group:"Manage" help:"Remove a service's exposure."`
 	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
 	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
-	Source    sourceCmd    `cmd:"" group:"Manage" help:"Register instances that Fairlead does not deploy."`
+	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
@@ -124,9 +124,14 @@ type clientsCmd struct {
 }
 
 type sourceCmd struct {
+	Add      sourceAddCmd      `cmd:"" help:"Add or update a Kubernetes, ECS or Auto Scaling source; exit 1 if it cannot be read."`
+	List     sourceListCmd     `cmd:"" help:"List Kubernetes and AWS sources with their lag and problems."`
+	Remove   sourceRemoveCmd   `cmd:"" help:"Remove a source and deregister its instances."`
+	Share    sourceShareCmd    `cmd:"" help:"Declare the sources that together provide one service."`
+	Unshare  sourceUnshareCmd  `cmd:"" help:"Delete the declaration of a service's sources."`
 	Register sourceRegisterCmd `cmd:"" help:"Register an external instance for as long as this command runs."`
 	Static   staticCmd         `cmd:"" help:"Manage services with a fixed list of endpoints."`
-	Diff     sourceDiffCmd     `cmd:"" help:"Check that discovery matches the deployed, registered and static instances; exit 1 if not."`
+	Diff     sourceDiffCmd     `cmd:"" help:"Check that discovery matches the instances that all sources report; exit 1 if not."`
 }
 
 // invocation is the state shared by one run of a command.
@@ -299,7 +304,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

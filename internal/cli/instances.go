@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,10 +22,19 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			return
 		}
 		var rows [][]string
+		origin := "SLOT"
+		discovered := slices.ContainsFunc(m.GetInstances(), func(i *fairleadv1.InstanceHealth) bool { return i.GetSource() != "" })
 		for _, i := range m.GetInstances() {
-			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()})
+			row := []string{i.GetId(), i.GetSlot()}
+			if discovered {
+				origin, row = "SOURCE NAME ADDRESS", []string{i.GetId(), i.GetSource(), i.GetName(), i.GetAddress()}
+			}
+			rows = append(rows, append(row, verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()))
 		}
-		c.out.printTable("INSTANCE SLOT VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
+		if discovered { // their IDs are hashes
+			slices.SortFunc(rows, func(a, b []string) int { return slices.Compare(a[1:], b[1:]) })
+		}
+		c.out.printTable("INSTANCE "+origin+" VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
 		if len(m.GetTraffic()) > 0 {
 			c.out.printTable("REVISION REQUESTS/S ERRORS IN-FLIGHT", trafficRows(m.GetTraffic()))
@@ -73,6 +83,9 @@ func (inv *invocation) explainInstance(cl *client, service, instance string) err
 			traffic = "load-balancing weight " + formatPercent(i.GetWeight())
 		}
 		inv.out.line("%s/%s: %s; %s", m.GetService(), i.GetId(), state, traffic)
+		if i.GetSource() != "" {
+			inv.out.line("source    %s: %s at %s", i.GetSource(), i.GetName(), i.GetAddress())
+		}
 		serving := i.GetRule() == "serving" && m.GetEjectionBlocker() == ""
 		if i.GetHostUnreachable() {
 			inv.out.line("host      unreachable: the instance may still be running, but cannot be managed; run `fairlead hosts`")

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -54,6 +55,7 @@ type controlRole struct {
 	queues      *taskqueue.Manager
 	jobs        *jobcontroller.Controller
 	discovery   *engine.Engine
+	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	ingest      *ingest.Server
 	api         *api.API

@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -98,6 +99,11 @@ func (c *controlRole) wireComponents() {
 	leases := lease.New(lease.Config{
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
+	c.sources = orchestrator.New(orchestrator.Config{
+		Records: orchestrator.Records{Store: c.store, Keyring: c.keyring}, NewProvider: newProvider,
+		StaleCallers: tracker.StaleCallers, Log: c.p.log.With("component", "sources"),
+	})
+	c.p.ops.Registry().MustRegister(c.sources)
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region,
 		Store:  c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
@@ -106,6 +112,7 @@ func (c *controlRole) wireComponents() {
 				host.Source{Hosts: c.hosts.CachedLister()},
 				leases,
 				static.Source{Store: c.store, Sequence: l.LastChange},
+				c.sources.Source(l),
 			}
 		},
 	})
@@ -135,8 +142,9 @@ func (c *controlRole) wireComponents() {
 	c.api = api.New(api.Config{
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
+		Sources:       c.sources,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,

@@ -447,8 +447,11 @@ type InstanceHealth struct {
 	Confidence *Confidence `protobuf:"bytes,13,opt,name=confidence,proto3" json:"confidence,omitempty"`
 	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
 	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The Kubernetes or AWS source that reports the instance, and its name for it, such as NAMESPACE/POD.
+	Source        string `protobuf:"bytes,15,opt,name=source,proto3" json:"source,omitempty"`
+	Name          string `protobuf:"bytes,16,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceHealth) Reset() {
@@ -577,6 +580,20 @@ func (x *InstanceHealth) GetHostUnreachable() bool {
 		return x.HostUnreachable
 	}
 	return false
+}
+
+func (x *InstanceHealth) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *InstanceHealth) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // Confidence describes how much recent evidence supports a verdict.
@@ -4186,9 +4203,9 @@ func (x *DiffRuntimeResponse) GetObserving() bool {
 // RuntimeSource is the status of one source of instances.
 type RuntimeSource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The kind of source: host, lease or static.
+	// The kind of source: host, lease, static or orchestrator.
 	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
-	// The host name, for a host source.
+	// The host name for a host, and SOURCE/SERVICE for an orchestrator.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The number of instances that the source reports.
 	Listed int32 `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
@@ -5779,7 +5796,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
 	"\n" +
 	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xaa\x03\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x03\n" +
 	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
@@ -5797,7 +5814,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"confidence\x18\r \x01(\v2\x17.fairlead.v1.ConfidenceR\n" +
 	"confidence\x12)\n" +
-	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\"z\n" +
+	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\x12\x16\n" +
+	"\x06source\x18\x0f \x01(\tR\x06source\x12\x12\n" +
+	"\x04name\x18\x10 \x01(\tR\x04name\"z\n" +
 	"\n" +
 	"Confidence\x12#\n" +
 	"\rfresh_classes\x18\x01 \x03(\tR\ffreshClasses\x12\x1a\n" +

@@ -106,6 +106,8 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 		remove := "deregister its instances"
 		if owner == ownership.Static {
 			remove = "run `fairlead source static delete " + name + "`"
+		} else if owner == ownership.Orchestrator {
+			remove = "remove its fairlead.dev/service annotation or tag, and run `fairlead source unshare " + name + "`"
 		}
 		return errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
 			"%s is a %s service, not deployed by Fairlead", name, ownership.DescribeSource(owner))

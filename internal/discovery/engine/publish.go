@@ -132,7 +132,7 @@ func (e *Engine) StaleCallers(service string, instances []string) routing.StaleC
 	return e.cfg.Acks.StaleCallers(service, instances)
 }
 
-// confirmTimeout is how long a new leader waits for hosts to confirm the instances in the store.
+// confirmTimeout is how long a new leader waits for sources to confirm the instances in the store.
 // After that the stored instances are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
@@ -142,8 +142,8 @@ func (ls *leaderState) deferFirstView(name string) bool {
 	if ls.eval.View(name) != nil {
 		return false
 	}
-	if !ls.services.get(name).routed {
-		return ls.leader.HasService(name) // the controller has no route yet, or withholds it
+	if !ls.services.get(name).routed && ls.leader.HasService(name) {
+		return true // the controller has no route yet, or withholds it
 	}
 	if time.Since(ls.publisher.startedAt) >= confirmTimeout {
 		return false

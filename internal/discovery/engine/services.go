@@ -108,7 +108,7 @@ func (ls *leaderState) forgetServices() {
 // routeExternalServices creates routes for services that Fairlead does not deploy, such as those with
 // self-registered or static endpoints. Each route covers all of the service's instances.
 func (ls *leaderState) routeExternalServices() {
-	for name, revisions := range ls.inventory.ExternalServiceRevisions() {
+	for name, revisions := range ls.inventory.TakeExternalRevisions() {
 		if s := ls.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions
 			split := routetable.Split{Percent: 100, Group: name, Allowed: revisions}

@@ -97,6 +97,7 @@ func (ls *leaderState) flushUrgent(ctx context.Context) {
 	ls.inventory.Refresh(false)
 	ls.mu.Lock()
 	ls.syncRoutes()
+	ls.inventory.ApplyOrchestratorListings()
 	ejected := append(ls.evaluateExited(), ls.evaluateRefused()...)
 	ls.mu.Unlock()
 	if len(ejected) > 0 {

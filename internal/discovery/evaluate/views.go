@@ -168,7 +168,8 @@ func (s *service) isRemovalPlanned(id string) bool {
 	}
 	row := &s.instances[i].record
 	routed := slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, row.Revision) })
-	return row.Terminating || !routed
+	// An orchestrator does not wait for clients, so its terminations are urgent.
+	return row.Source != registry.Orchestrator && (row.Terminating || !routed)
 }
 
 // deferRemovals records the planned endpoint removals that must wait for a non-urgent view update.

@@ -74,6 +74,7 @@ func (inv *Inventory) Compare(useCache bool) (states []ScopeStatus, differences 
 // instance counts and data age in status. With useCache, it skips a list that is known to match.
 func (inv *Inventory) compareListing(sc *scope, useCache bool, status *ScopeStatus) []Difference {
 	status.Reported, status.Lag = !sc.listing.Partial, sc.listing.Age
+	status.MaxLag = cmp.Or(sc.listing.MaxLag, status.MaxLag)
 	if !sc.failingSince.IsZero() {
 		status.Lag += time.Since(sc.failingSince)
 	}

@@ -1,5 +1,5 @@
-// Package inventory keeps the registry of instances in line with what the sources (hosts, leases and
-// static endpoints) report. It implements source.Sink, and tells sources apart only by Traits.
+// Package inventory keeps the registry of instances in line with what the sources (hosts, leases, static
+// endpoints and orchestrators) report. It implements source.Sink, and tells sources apart only by Traits.
 package inventory
 
 import (
@@ -61,6 +61,7 @@ type Inventory struct {
 	instances           map[string]*instanceState // by ID
 	plannedStops        map[string]int64          // tick at which the stop was planned, by instance ID
 	withPendingRemovals map[string]bool           // services that may have missing instances awaiting a second check
+	changedServices     map[string]bool           // services whose instances changed since TakeExternalRevisions
 	deferredRemovals    uint64                    // times that a missing instance was kept for a second check
 }
 
@@ -78,7 +79,7 @@ type instanceState struct {
 func New(cfg Config, numericIDs map[string]uint32) *Inventory {
 	inv := &Inventory{
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
-		plannedStops: map[string]int64{}, withPendingRemovals: map[string]bool{},
+		plannedStops: map[string]int64{}, withPendingRemovals: map[string]bool{}, changedServices: map[string]bool{},
 	}
 	for id, numericID := range numericIDs {
 		inv.ensureState(id).numericID = numericID
@@ -111,9 +112,10 @@ func (inv *Inventory) sinkOf(inst registry.Instance) *sourceSink {
 
 // Restore registers an instance loaded from the store, without calling OnChange.
 func (inv *Inventory) Restore(x registry.Instance, nowTick int64) registry.Instance {
-	state, deployed := inv.ensureState(x.ID), inv.sinkOf(x).traits.Deployed
-	state.renewedAt, state.awaitingReport = nowTick+1, deployed
-	if deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
+	state, traits := inv.ensureState(x.ID), inv.sinkOf(x).traits
+	state.renewedAt, state.awaitingReport = nowTick+1, traits.Deployed || traits.Orchestrated()
+	inv.changedServices[x.Service] = true
+	if traits.Deployed && slices.Contains(inv.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
 		x.Terminating, inv.plannedStops[x.ID] = true, nowTick
 	}
 	inv.reg.Put(x)
@@ -174,6 +176,21 @@ func (inv *Inventory) Tick() {
 	inv.removeExited(now)
 }
 
+// ApplyOrchestratorListings applies orchestrators' changed lists without waiting for the next tick,
+// because an orchestrator does not wait for clients before it stops an instance.
+func (inv *Inventory) ApplyOrchestratorListings() {
+	for _, s := range inv.sinks {
+		if !s.traits.Orchestrated() {
+			continue
+		}
+		for _, sc := range s.scopes {
+			if sc.cachedSummary == nil && !sc.listing.Partial {
+				inv.applyListing(sc, inv.cfg.Eval.Now()+1)
+			}
+		}
+	}
+}
+
 // markExcludedGone marks all instances on revoked or retired hosts as gone.
 func (inv *Inventory) markExcludedGone(s *sourceSink) {
 	for name := range inv.reg.Scopes(s.name) {
@@ -203,6 +220,7 @@ func (inv *Inventory) removeExited(nowTick int64) {
 		case nowTick-state.unlistedAt >= ExitedRetentionTicks:
 			inv.reg.Remove(x.ID)
 			delete(inv.instances, x.ID)
+			inv.changedServices[x.Service] = true
 			inv.cfg.OnRemove(x)
 		}
 	}
@@ -211,6 +229,7 @@ func (inv *Inventory) removeExited(nowTick int64) {
 // put adds or updates an instance in the registry and calls OnChange.
 func (inv *Inventory) put(x registry.Instance) {
 	x, _ = inv.reg.Put(x)
+	inv.changedServices[x.Service] = true
 	if !x.Gone {
 		inv.ensureState(x.ID).unlistedAt = 0
 	}
@@ -289,20 +308,24 @@ func (inv *Inventory) OutcomesOnly(service string) bool {
 	})
 }
 
-// ExternalServiceRevisions maps each service that Fairlead does not deploy to its sorted revisions.
-func (inv *Inventory) ExternalServiceRevisions() map[string][]string {
+// TakeExternalRevisions returns the sorted revisions of the services that Fairlead does not deploy. It
+// covers only services whose instances have changed since the last call.
+func (inv *Inventory) TakeExternalRevisions() map[string][]string {
 	out := map[string][]string{}
-	for _, s := range inv.sinks {
-		if s.traits.Deployed {
-			continue
-		}
-		for _, name := range slices.DeleteFunc(inv.reg.ServicesFrom(s.name), inv.cfg.Deployments.HasService) {
-			for _, x := range inv.reg.ByService(name) {
-				if i, found := slices.BinarySearch(out[name], x.Revision); !found && x.Source == s.name {
-					out[name] = slices.Insert(out[name], i, x.Revision)
-				}
+	for name := range inv.changedServices {
+		for _, s := range inv.sinks {
+			if !s.traits.Deployed {
+				out[name] = slices.AppendSeq(out[name], inv.reg.Revisions(name, s.name))
 			}
 		}
+		slices.Sort(out[name])
+		if out[name] = slices.Compact(out[name]); len(out[name]) == 0 {
+			delete(out, name)
+		} else if inv.cfg.Deployments.HasService(name) {
+			delete(out, name)
+			continue // check again when the deployed service has been deleted
+		}
+		delete(inv.changedServices, name)
 	}
 	return out
 }

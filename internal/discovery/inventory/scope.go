@@ -111,18 +111,21 @@ func (inv *Inventory) applyListing(sc *scope, nowTick int64) {
 		l.Instances = append(l.Instances, inv.toRegistryInstance(sc.scopeID, sc.deployed, i))
 	}
 	result := inv.reg.Sync(l, func(x registry.Instance) bool {
-		return x.Terminating || inv.ensureState(x.ID).awaitingReport ||
+		return x.Terminating || sc.deployed && inv.ensureState(x.ID).awaitingReport ||
 			sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)
 	})
 	for _, x := range append(result.Changed, result.Gone...) {
 		inv.put(x)
 	}
-	// An intended removal may empty the view. Clients would otherwise keep its last endpoints, and send
+	// An intended or confirmed removal may empty the view. Clients would otherwise keep its last endpoints, and send
 	// traffic to addresses that were given up.
 	for _, x := range result.Gone {
-		if !sc.deployed && (x.Terminating || sc.listing.ExitExpected != nil && sc.listing.ExitExpected(x)) {
+		if !sc.deployed {
 			inv.cfg.Eval.ConfirmRemoval(x.Service)
 		}
+	}
+	if len(result.Unconfirmed) > 0 && sc.listing.Confirm != nil {
+		sc.listing.Confirm()
 	}
 	for _, x := range result.Unconfirmed {
 		inv.deferredRemovals++

@@ -57,6 +57,11 @@ func (s *sourceSink) Instances() (out []registry.Instance) {
 	return out
 }
 
+func (s *sourceSink) Registered(scope string) int {
+	defer s.lock().Unlock()
+	return s.inv.reg.CountInScope(s.name, scope)
+}
+
 // SetListings replaces the instance lists of the given hosts or other groups. The next tick updates
 // the registry.
 func (s *sourceSink) SetListings(listings ...source.Listing) {

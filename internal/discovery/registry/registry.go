@@ -19,6 +19,8 @@ const (
 	Host   Source = "host"   // runs on a Fairlead host
 	Lease  Source = "lease"  // self-registered with a renewable lease
 	Static Source = "static" // declared by an operator
+	// Orchestrator instances run on Kubernetes or AWS. Their Scope is "SOURCE/SERVICE".
+	Orchestrator Source = "orchestrator"
 )
 
 // Instance is the identity, location and lifecycle state of a registered instance.
@@ -27,6 +29,7 @@ type Instance struct {
 	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
 	Service   string `json:"service"`
 	Revision  string `json:"revision,omitempty"`
+	Name      string `json:"name,omitempty"` // the orchestrator's name for it, such as a pod's
 	Slot      string `json:"slot,omitempty"`
 	Host      string `json:"host,omitempty"`
 	Zone      string `json:"zone,omitempty"`
@@ -101,6 +104,11 @@ func (r *Registry) InScope(source Source, scope string) []Instance {
 	return sortedCopy(r.byScope[source][scope])
 }
 
+// CountInScope returns the number of instances that InScope would return.
+func (r *Registry) CountInScope(source Source, scope string) int {
+	return len(r.byScope[source][scope])
+}
+
 // All iterates over the instances, which must not be modified.
 func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.byID) }
 
@@ -116,9 +124,13 @@ func (r *Registry) AllFromSource(service string, source Source) bool {
 	return n > 0 && n == len(r.byService[service])
 }
 
-// ServicesFrom returns the names of the services with an instance from the source, sorted.
-func (r *Registry) ServicesFrom(source Source) []string {
-	return slices.Sorted(maps.Keys(r.bySource[source]))
+// Revisions iterates over the distinct revisions of a service's instances from the source.
+func (r *Registry) Revisions(service string, source Source) iter.Seq[string] {
+	revisions := map[string]bool{}
+	for _, x := range r.bySource[source][service] {
+		revisions[x.Revision] = true
+	}
+	return maps.Keys(revisions)
 }
 
 // NextNumericID returns the numeric ID that the next new instance will get.

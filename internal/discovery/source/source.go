@@ -36,6 +36,9 @@ type Traits struct {
 	MaxLag time.Duration
 }
 
+// Orchestrated reports whether another system starts and stops the instances, and lists them.
+func (t Traits) Orchestrated() bool { return !t.Deployed && !t.OutcomesOnly && !t.LeaseBased }
+
 // Sink receives one source's reports of which instances exist. A scope is a group of instances that
 // are listed together, such as those on one host. A Sink is safe for concurrent use.
 type Sink interface {
@@ -45,9 +48,12 @@ type Sink interface {
 	Start(refresh func(isTick bool))
 	// Instances returns the source's running instances, including those from earlier leaders.
 	Instances() []registry.Instance
+	// Registered counts a scope's instances, including exited ones that are not removed yet.
+	Registered(scope string) int
 	// SetListings replaces the instance lists of some scopes, effective at the next tick.
 	SetListings(...Listing)
 	// PublishExitsNow asks discovery to call refresh and publish instance exits before the next tick.
+	// For an orchestrator, it also publishes terminations and removals.
 	PublishExitsNow()
 	// Update adds, changes or removes one instance.
 	Update(Event)
@@ -118,8 +124,10 @@ type Listing struct {
 	ExitExpected func(registry.Instance) bool
 	// ReadinessCurrent means that each instance's Readiness is up to date, and so usable as evidence.
 	ReadinessCurrent bool
-	// Age is the time since the source last had contact with the scope.
-	Age time.Duration
+	// Confirm, if not nil, is called when a removal needs a list with a new Serial. It must not block.
+	Confirm func()
+	// Age is the time since the source last had contact with the scope. MaxLag overrides Traits.MaxLag.
+	Age, MaxLag time.Duration
 }
 
 // ConfirmTicks is how many seconds a watched instance list must stay unchanged before the instances

@@ -2,8 +2,11 @@
 package kubeconfig
 
 import (
+	"cmp"
+
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/client-go/tools/clientcmd/api"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -32,6 +35,21 @@ func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
 			"cannot use the control plane's service account: %w", err)
 	}
 	return cfg, nil
+}
+
+// Embed returns one context of a kubeconfig file, with the certificates that it refers to included.
+// An empty context selects the current one.
+func Embed(path, context string) (string, error) {
+	file, err := (&clientcmd.ClientConfigLoadingRules{ExplicitPath: path}).Load()
+	if err != nil {
+		return "", invalid(err)
+	}
+	file.CurrentContext = cmp.Or(context, file.CurrentContext)
+	if err := cmp.Or(api.MinifyConfig(file), api.FlattenConfig(file)); err != nil {
+		return "", invalid(err)
+	}
+	text, err := clientcmd.Write(*file)
+	return string(text), invalid(err)
 }
 
 // loadEmbedded refuses files and plugins, which would let an API client read files and run programs

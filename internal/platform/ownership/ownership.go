@@ -1,5 +1,5 @@
 // Package ownership ensures that a service gets its instances from only one source: deployment on
-// hosts, registration, or a static list. A source claims the service's name in the commit that writes
+// hosts, registration, a static list or orchestrators. A source claims the name in the commit that writes
 // its first record of the service, and releases the name when it deletes the last.
 package ownership
 
@@ -23,6 +23,8 @@ const (
 	Host   = "host"
 	Lease  = "lease"
 	Static = "static"
+	// Orchestrator owns a name on behalf of one or more Kubernetes or AWS sources.
+	Orchestrator = "orchestrator"
 	// Job owns the name of a job, which has no instances but shares the names of services.
 	Job = "job"
 )
@@ -71,9 +73,9 @@ func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
-// DescribeSource describes a source of instances in messages: "deployed", "registered" or "static".
+// DescribeSource describes a source of instances in messages, such as "deployed" or "registered".
 func DescribeSource(source string) string {
-	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
+	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered"}[source], source)
 }
 
 func ownerKey(service string) store.Key { return store.Key{Kind: Kind, Name: service} }

@@ -65,14 +65,15 @@ var stringRules = map[string]stringRule{
 
 // checkedByHandler lists the request fields that API handlers validate instead of this package.
 var checkedByHandler = map[string]bool{
-	"DeployRequest.template":    true, // commands and environment values are arbitrary text
-	"SetSecretRequest.values":   true, // errors must not quote a secret
-	"DeployRequest.annotations": true,
-	"JobSpec.template":          true,
-	"JobSpec.annotations":       true,
-	"RunJobRequest.env":         true,
-	"Subscription.service":      true, // one bad name must not end the client's other subscriptions
-	"SubscriptionEdit.drop":     true,
+	"DeployRequest.template":      true, // commands and environment values are arbitrary text
+	"SetSecretRequest.values":     true, // errors must not quote a secret
+	"KubernetesSource.kubeconfig": true,
+	"DeployRequest.annotations":   true,
+	"JobSpec.template":            true,
+	"JobSpec.annotations":         true,
+	"RunJobRequest.env":           true,
+	"Subscription.service":        true, // one bad name must not end the client's other subscriptions
+	"SubscriptionEdit.drop":       true,
 
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,

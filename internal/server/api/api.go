@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
@@ -91,6 +92,7 @@ type Config struct {
 	OnDenied    func(err error)
 	Diagnostics Diagnostics
 	Registry    Registry
+	Sources     *orchestrator.Manager
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
 	// API is unreachable from other machines.
 	AllowLoopback bool
@@ -177,6 +179,7 @@ type API struct {
 	secrets   *secretAPI
 	queues    *queueAPI
 	exposures *exposureAPI
+	sources   *sourceAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -217,6 +220,7 @@ func New(c Config) *API {
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
+	a.sources = &sourceAPI{c.Sources}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
@@ -257,6 +261,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
+	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -71,6 +72,7 @@ func revisionTrafficProto(t engine.RevisionTraffic) *fairleadv1.RevisionTraffic 
 
 func instanceHealthProto(s engine.InstanceStatus, cluster *service.ClusterState) *fairleadv1.InstanceHealth {
 	return &fairleadv1.InstanceHealth{
+		Source: orchestrator.SourceOf(s.Instance), Name: s.Name,
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
 		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),

@@ -94,6 +94,10 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
 	fairleadv1connect.ExposureAPIServiceExposeProcedure:           false,
 	fairleadv1connect.ExposureAPIServiceUnexposeProcedure:         false,
+	fairleadv1connect.SourceAPIServiceSetSourceProcedure:          false,
+	fairleadv1connect.SourceAPIServiceDeleteSourceProcedure:       false,
+	fairleadv1connect.SourceAPIServiceListSourcesProcedure:        false,
+	fairleadv1connect.SourceAPIServiceSetServiceSourcesProcedure:  false,
 	fairleadv1connect.SecretAPIServiceSetSecretProcedure:          false, // the leader must be able to decrypt it
 	fairleadv1connect.QueueAPIServiceCreateQueueProcedure:         false,
 	fairleadv1connect.QueueAPIServiceUpdateQueueProcedure:         false,

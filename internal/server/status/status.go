@@ -2,11 +2,14 @@
 package status
 
 import (
+	"slices"
+
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -20,6 +23,7 @@ type Reader struct {
 	*controller.Controller
 	Store         store.Store
 	Discovery     *engine.Engine
+	Sources       *orchestrator.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	GatewayStates func() []routing.GatewayState
@@ -27,12 +31,13 @@ type Reader struct {
 
 // ServiceAlerts returns a service's deployment and discovery alerts.
 func (r Reader) ServiceAlerts(name string) []alert.Alert {
-	return append(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name)...)
+	return slices.Concat(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name), r.Sources.ServiceAlerts(name))
 }
 
 // Alerts returns the alerts that concern the whole cluster or this replica.
 func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
+	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)

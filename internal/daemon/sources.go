@@ -1,0 +1,21 @@
+package daemon
+
+import (
+	"log/slog"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// newProvider returns the provider that reads a source.
+func newProvider(spec *pb.SourceSpec, log *slog.Logger) (orchestrator.Provider, error) {
+	switch spec.GetType().(type) {
+	case *pb.SourceSpec_Kubernetes:
+
+	case *pb.SourceSpec_Ecs:
+
+	case *pb.SourceSpec_Autoscaling:
+	}
+	return nil, errcode.New(errcode.Invalid, "set one of kubernetes, ecs and autoscaling", "unknown source type")
+}

@@ -1,0 +1,145 @@
+package orchestrator
+
+import (
+	"crypto/sha256"
+	"encoding/base32"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// exitRetention is how long a confirmed exit is remembered. Discovery needs only one tick.
+const exitRetention = time.Minute
+
+// scope holds one source's instances of one service. The term's lock guards it.
+type scope struct {
+	service   string
+	declared  bool // the orchestrator declares the service
+	instances []Instance
+	restored  int // instances that earlier leaders registered; zero after the first listing
+
+	selfReports map[string]selfReport // by instance key
+	withdrawn   map[string]time.Time  // by instance key
+	exited      map[string]time.Time  // by instance ID
+
+	listing source.Listing
+	listed  bool // discovery has the listing
+	allowed bool // the listing includes the instances
+	dirty   bool // the listing is out of date
+	urgent  bool // an instance has begun to terminate or has exited
+}
+
+type selfReport struct {
+	fleet.SelfReport
+	at time.Time
+}
+
+// idEncoding is the alphabet of ULIDs, so that all instance IDs look alike.
+var idEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ").WithPadding(base32.NoPadding)
+
+// id returns an instance's ID, which is the same under every leader.
+func (sc *scope) id(i Instance) string {
+	sum := sha256.Sum256([]byte(sc.listing.Scope + "/" + i.Key))
+	return idEncoding.EncodeToString(sum[:16])
+}
+
+// SourceOf returns the name of the source that reports x, or "" if no orchestrator does.
+func SourceOf(x registry.Instance) string {
+	if x.Source != registry.Orchestrator {
+		return ""
+	}
+	name, _, _ := strings.Cut(x.Scope, "/")
+	return name
+}
+
+// count returns the number of instances that the scope provides.
+func (sc *scope) count() int { return max(sc.restored, len(sc.listing.Instances)) }
+
+func (sc *scope) instancesOf(workload string) (out []Instance) {
+	for _, i := range sc.instances {
+		if i.Workload == workload && workload != "" {
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+// set replaces the instances, and notes the exits that need no confirmation.
+func (sc *scope) set(next Service, declared bool) {
+	if sc.declared = declared; slices.Equal(sc.instances, next.Instances) && len(next.Stopped) == 0 {
+		return
+	}
+	byKey, accounted := make(map[string]*Instance, len(next.Instances)), make(map[string]bool, len(next.Instances))
+	for k, i := range next.Instances {
+		byKey[i.Key], accounted[i.Workload] = &next.Instances[k], true
+	}
+	for _, workload := range next.Stopped {
+		accounted[workload] = true
+	}
+	delete(accounted, "")
+	for _, old := range sc.instances {
+		now := byKey[old.Key]
+		if now == nil && (old.Terminating || accounted[old.Workload]) {
+			sc.exited[sc.id(old)] = time.Now()
+		}
+		sc.urgent = sc.urgent || !old.Terminating && (now == nil || now.Terminating)
+	}
+	sc.instances, sc.dirty = next.Instances, true
+}
+
+func (sc *scope) setSelfReport(sink source.Sink, i Instance, r fleet.SelfReport) {
+	sc.dirty = sc.dirty || !reflect.DeepEqual(sc.selfReports[i.Key].SelfReport, r)
+	sc.selfReports[i.Key] = selfReport{r, time.Now()}
+	if !sc.listing.ReadinessCurrent { // the report counts even while the orchestrator cannot be read
+		sink.ReportReadiness(sc.listing.Scope, sc.id(i), source.Readiness{State: fleet.InstanceLive, SelfReport: r})
+	}
+}
+
+func (sc *scope) withdraw(i Instance) {
+	sc.withdrawn[i.Key], sc.dirty, sc.urgent = time.Now(), true, true
+}
+
+// expire drops old self-reports, withdrawals and exits.
+func (sc *scope) expire(now time.Time) {
+	before := len(sc.selfReports) + len(sc.withdrawn)
+	maps.DeleteFunc(sc.selfReports, func(_ string, r selfReport) bool { return now.Sub(r.at) > SelfReportTTL })
+	maps.DeleteFunc(sc.withdrawn, func(_ string, at time.Time) bool { return now.Sub(at) > withdrawalTTL })
+	maps.DeleteFunc(sc.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
+	sc.dirty = sc.dirty || len(sc.selfReports)+len(sc.withdrawn) < before
+}
+
+// update brings the listing up to date. It reports whether the change must not wait for a tick.
+func (sc *scope) update(allowed bool) (urgent bool) {
+	if sc.listed && !sc.dirty && allowed == sc.allowed {
+		return false
+	}
+	urgent, sc.urgent = sc.urgent, false
+	sc.listed, sc.allowed, sc.dirty, sc.restored = true, allowed, false, 0
+	if !allowed { // an operator has removed the source
+		sc.listing.Instances, sc.listing.ExitExpected = nil, func(registry.Instance) bool { return true }
+		return urgent
+	}
+	exited := maps.Clone(sc.exited) // discovery reads it without the term's lock
+	sc.listing.ExitExpected = func(x registry.Instance) bool { return !exited[x.ID].IsZero() }
+	sc.listing.Instances = make([]source.Instance, len(sc.instances))
+	for k, i := range sc.instances {
+		terminating := i.Terminating || !sc.withdrawn[i.Key].IsZero()
+		readiness := source.Readiness{State: fleet.InstanceLive, SelfReport: sc.selfReports[i.Key].SelfReport}
+		if terminating {
+			readiness.State = fleet.InstanceDraining
+		} else if !i.Ready {
+			readiness.State, readiness.Detail = fleet.InstanceUnhealthy, "its orchestrator reports that it is not ready"
+		}
+		sc.listing.Instances[k] = source.Instance{Readiness: readiness, Instance: registry.Instance{
+			ID: sc.id(i), Service: sc.service, Name: i.Name, Revision: i.Revision, Zone: i.Zone, Address: i.Address,
+			Listening: readiness.State == fleet.InstanceLive, Terminating: terminating,
+		}}
+	}
+	return urgent
+}

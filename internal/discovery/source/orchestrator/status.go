@@ -1,0 +1,179 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+)
+
+// Reasons of alerts.
+const (
+	ReasonSourceFailing alert.Reason = "SourceFailing" // a source cannot be read
+	ReasonSourceProblem alert.Reason = "SourceProblem" // some of a source's instances are ignored
+)
+
+// slowListing is how long a source's first listing may take before it counts as failing.
+const slowListing = time.Minute
+
+// Status is a source's configuration and state.
+type Status struct {
+	Name      string
+	Spec      *pb.SourceSpec // without credentials
+	UpdatedBy string
+	Synced    bool          // the source's data is current
+	Listed    bool          // the source has been listed since this replica became the leader
+	Lag       time.Duration // the age of the data, if Listed
+	Services  []string      // sorted
+	Instances int
+	Problems  []Problem // sorted by subject
+}
+
+// Problem is a fault in the connection to an orchestrator, or in what it reports.
+type Problem struct {
+	Reason          remote.Reason
+	Subject         string // empty if the whole source is affected
+	Message, Remedy string
+	Since           time.Time // zero if unknown
+}
+
+// List returns the sources, sorted by name, and the declared sources of services.
+func (m *Manager) List(ctx context.Context) (sources []Status, declarations map[string][]string, _ error) {
+	t, err := m.leading()
+	if err != nil {
+		return nil, nil, err
+	}
+	t.reload(ctx, false)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.loaded {
+		return nil, nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot read the sources from the store")
+	}
+	declarations = map[string][]string{}
+	for service, c := range t.claims {
+		if c.value.Declared {
+			declarations[service] = c.value.Sources
+		}
+	}
+	return t.statuses(), declarations, nil
+}
+
+func (m *Manager) statuses() []Status {
+	t := m.term.Load()
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.statuses()
+}
+
+func (t *term) statuses() (out []Status) {
+	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
+		w := t.watchers[name]
+		if w.record.version == 0 {
+			continue
+		}
+		s := Status{Name: name, UpdatedBy: w.record.value.UpdatedBy, Synced: w.isCurrent(), Listed: w.synced, Lag: w.lag()}
+		s.Spec, _ = w.record.value.publicSpec() // the error is among the problems
+		s.Problems = slices.Collect(maps.Values(w.problems))
+		if _, failing := w.problems[""]; !failing && (w.synced && s.Lag > w.maxLag || time.Since(w.started) > slowListing && !s.Synced) {
+			reason, remedy := remote.Describe(nil)
+			s.Problems = append(s.Problems, Problem{Reason: reason, Remedy: remedy, Message: fmt.Sprintf("no response for %s", s.Lag.Round(time.Second))})
+		}
+		for service, sc := range w.scopes {
+			if _, owned := t.owners[service]; t.allows(name, service) {
+				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
+			} else if owned && sc.declared {
+				s.Problems = append(s.Problems, t.collision(name, service))
+			}
+		}
+		slices.Sort(s.Services)
+		slices.SortFunc(s.Problems, func(a, b Problem) int { return cmp.Compare(a.Subject, b.Subject) })
+		out = append(out, s)
+	}
+	return out
+}
+
+// collision describes why a source may not provide a service whose name is taken.
+func (t *term) collision(name, service string) Problem {
+	p := Problem{Reason: remote.NameCollision, Subject: service, Remedy: "change the fairlead.dev/service annotation or tag"}
+	if others := t.claims[service].value.Sources; len(others) > 0 {
+		p.Message = fmt.Sprintf("its instances are ignored because the name belongs to source %s", strings.Join(others, ", "))
+		p.Remedy = fmt.Sprintf("if it is the same service, run `fairlead source share %s %s %s`; otherwise %s",
+			service, strings.Join(others, " "), name, p.Remedy)
+	} else {
+		p.Message = fmt.Sprintf("its instances are ignored because the name belongs to a %s workload",
+			ownership.DescribeSource(t.owners[service].value.Source))
+	}
+	return p
+}
+
+// Alerts returns the alerts about all sources.
+func (m *Manager) Alerts() []alert.Alert { return m.ServiceAlerts("") }
+
+// ServiceAlerts returns the alerts about sources that affect a service. An empty name selects all.
+func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {
+	for _, s := range m.statuses() {
+		for _, p := range s.Problems {
+			var a alert.Alert
+			switch {
+			case p.Subject == "" && (service == "" || slices.Contains(s.Services, service)):
+				a = alert.New(ReasonSourceFailing, "Source {source} cannot be read ({cause}), so its instances stay as they were. "+
+					"Run `fairlead source list`.", s.Name, string(p.Reason))
+			case p.Subject != "" && (service == "" || service == p.Subject):
+				a = alert.New(ReasonSourceProblem, "Source {source} has a problem with {subject} ({cause}): {error}. "+
+					"Run `fairlead source list`.", s.Name, p.Subject, string(p.Reason), p.Message)
+			default:
+				continue
+			}
+			a.Since = p.Since
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+var (
+	syncedDesc    = prometheus.NewDesc("fairlead_source_synced", "Whether the source's data is current.", []string{"source", "type"}, nil)
+	lagDesc       = prometheus.NewDesc("fairlead_source_lag_seconds", "Time since the source's data was last known to be current.", []string{"source"}, nil)
+	instancesDesc = prometheus.NewDesc("fairlead_source_instances", "Instances that the source provides.", []string{"source"}, nil)
+	problemsDesc  = prometheus.NewDesc("fairlead_source_problems", "Current problems of the source, by reason.", []string{"source", "reason"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{syncedDesc, lagDesc, instancesDesc, problemsDesc} {
+		ch <- d
+	}
+}
+
+// Collect implements prometheus.Collector. Only the leader has samples.
+func (m *Manager) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+	}
+	for _, s := range m.statuses() {
+		gauge(syncedDesc, map[bool]float64{true: 1}[s.Synced], s.Name, TypeOf(s.Spec))
+		gauge(lagDesc, s.Lag.Seconds(), s.Name)
+		gauge(instancesDesc, float64(s.Instances), s.Name)
+		counts := map[remote.Reason]float64{}
+		for _, p := range s.Problems {
+			counts[p.Reason]++
+		}
+		for reason, n := range counts {
+			gauge(problemsDesc, n, s.Name, string(reason))
+		}
+	}
+}

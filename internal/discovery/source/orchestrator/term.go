@@ -1,0 +1,275 @@
+package orchestrator
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// maxClaimsPerCommit limits how many service names one transaction claims or releases.
+const maxClaimsPerCommit = 50
+
+// term runs the providers during one leadership term, and passes their instances to discovery.
+type term struct {
+	ctx     context.Context
+	cfg     Config
+	leader  Leader
+	sink    source.Sink
+	wake    chan struct{} // signals a service name that may need a claim
+	running sync.WaitGroup
+
+	storeMu  sync.Mutex // held while reading or writing claims; guards the next two fields
+	loadedAt uint64     // the store's sequence before the last load
+	throttle logthrottle.Throttle
+
+	mu       sync.Mutex // acquired before the sink's lock
+	loaded   bool
+	watchers map[string]*watcher                 // by source name
+	claims   map[string]stored[claim]            // by service
+	owners   map[string]stored[ownership.Record] // by service
+}
+
+// stored is a decoded document and its version.
+type stored[T any] struct {
+	value   T
+	version uint64
+}
+
+func newTerm(ctx context.Context, cfg Config, l Leader, sink source.Sink) *term {
+	t := &term{ctx: ctx, cfg: cfg, leader: l, sink: sink, wake: make(chan struct{}, 1), watchers: map[string]*watcher{}}
+	for _, x := range sink.Instances() {
+		t.watcher(SourceOf(x)).scope(x.Service).restored++
+	}
+	return t
+}
+
+func (t *term) watcher(name string) *watcher {
+	if t.watchers[name] == nil {
+		t.watchers[name] = &watcher{name: name, scopes: map[string]*scope{}, relist: make(chan struct{}, 1)}
+	}
+	return t.watchers[name]
+}
+
+// run follows the stored sources and claims service names, until the term ends.
+func (t *term) run() {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for t.ctx.Err() == nil {
+		t.reload(t.ctx, false)
+		if t.updateClaims() {
+			t.reload(t.ctx, true)
+			continue
+		}
+		select {
+		case <-t.ctx.Done():
+		case <-tick.C:
+		case <-t.wake:
+		}
+	}
+	t.mu.Lock() // wait for a reload that may be starting a provider
+	t.loaded = false
+	t.mu.Unlock()
+	t.running.Wait()
+}
+
+// reload applies the stored sources and claims, if they have changed or force is set.
+func (t *term) reload(ctx context.Context, force bool) {
+	t.storeMu.Lock()
+	defer t.storeMu.Unlock()
+	at := t.leader.LastChange(kindSource, kindClaim, ownership.Kind)
+	if !force && at == t.loadedAt && at != 0 {
+		return
+	}
+	t.loadedAt = 0
+	sources, err1 := load[sourceRecord](ctx, t.cfg.Store, kindSource)
+	claims, err2 := load[claim](ctx, t.cfg.Store, kindClaim)
+	owners, err3 := load[ownership.Record](ctx, t.cfg.Store, ownership.Kind)
+	if t.logFailure("cannot read the sources; keeping the current ones", errors.Join(err1, err2, err3)) {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ctx.Err() != nil {
+		return
+	}
+	t.loadedAt, t.loaded, t.claims, t.owners = at, true, claims, owners
+	for name := range sources {
+		t.watcher(name)
+	}
+	for name, w := range t.watchers {
+		w.configure(t, sources[name])
+		for _, sc := range w.scopes {
+			t.publish(w, sc)
+		}
+	}
+}
+
+// load reads all documents of a kind. One that cannot be decoded has a zero value, so that it does
+// not count as deleted.
+func load[T any](ctx context.Context, st store.Store, kind string) (map[string]stored[T], error) {
+	docs, _, err := st.List(ctx, store.Query{Kind: kind})
+	out := make(map[string]stored[T], len(docs))
+	for _, d := range docs {
+		x := stored[T]{version: d.Version}
+		_ = json.Unmarshal(d.Body, &x.value)
+		out[d.Name] = x
+	}
+	return out, err
+}
+
+// logFailure reports whether err is not nil. The caller must hold storeMu.
+func (t *term) logFailure(message string, err error) bool {
+	if err != nil && t.ctx.Err() == nil && t.throttle.RecordFailure(time.Now()) {
+		t.cfg.Log.Warn(message, "error", err)
+	}
+	return err != nil
+}
+
+// updateClaims claims the free names that sources report, and releases those that are no longer used.
+// It reports whether it committed anything.
+func (t *term) updateClaims() bool {
+	t.storeMu.Lock()
+	defer t.storeMu.Unlock()
+	tx := t.planClaims()
+	return len(tx.Writes) > 0 && !t.logFailure("cannot claim service names", t.leader.Commit(t.ctx, tx.Writes))
+}
+
+func (t *term) planClaims() (tx records.Tx) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.loaded {
+		return tx
+	}
+	hasRoom := func() bool { return len(tx.Writes) < 2*maxClaimsPerCommit }
+	used, planned := map[string]bool{}, map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
+		for service, sc := range t.watchers[name].scopes {
+			used[service] = used[service] || sc.listed || sc.restored > 0
+			if _, owned := t.owners[service]; !owned && sc.declared && !planned[service] && hasRoom() {
+				planned[service] = true
+				tx.Put(kindClaim, service, t.claims[service].version, claim{Service: service, Sources: []string{name}})
+				tx.Put(ownership.Kind, service, 0, ownership.Record{Service: service, Source: ownership.Orchestrator})
+			}
+		}
+	}
+	for service, c := range t.claims {
+		// A source that has not been listed may still declare the service, with no instances.
+		unknown := func(name string) bool { w := t.watchers[name]; return w != nil && !w.synced }
+		if !c.value.Declared && !used[service] && !planned[service] && !slices.ContainsFunc(c.value.Sources, unknown) && hasRoom() {
+			tx.Delete(kindClaim, service, c.version)
+			tx.Add(ownership.Release(service))
+		}
+	}
+	return tx
+}
+
+// allows reports whether a source may provide a service's instances.
+func (t *term) allows(name, service string) bool {
+	return slices.Contains(t.claims[service].value.Sources, name)
+}
+
+// publish passes one source's instances of a service to discovery. The caller must hold mu.
+func (t *term) publish(w *watcher, sc *scope) {
+	allowed := !w.deleted && t.allows(w.name, sc.service)
+	if _, owned := t.owners[sc.service]; !owned && sc.declared {
+		notify.Signal(t.wake)
+	}
+	switch {
+	case !t.loaded, allowed && !w.synced: // keep what earlier leaders registered
+		return
+	case !allowed && !sc.listed && sc.restored == 0:
+		return
+	}
+	urgent := sc.update(allowed)
+	sc.listing.Serial, sc.listing.ReadinessCurrent = w.serial, w.isCurrent()
+	sc.listing.Age, sc.listing.MaxLag = w.lag(), w.maxLag
+	sc.listing.Confirm = w.requestRelist
+	t.sink.SetListings(sc.listing)
+	if urgent {
+		t.sink.PublishExitsNow()
+	}
+}
+
+// refresh updates the age of all listings, expires self-reports and drops unused state.
+func (t *term) refresh(isTick bool) {
+	if !isTick {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	for name, w := range t.watchers {
+		for service, sc := range w.scopes {
+			sc.expire(now)
+			t.publish(w, sc)
+			// Stop listing a service once its last instance is deregistered.
+			if sc.listed && !(sc.declared && sc.allowed) && t.sink.Registered(sc.listing.Scope) == 0 {
+				sc.listed = false
+				t.sink.Forget(sc.listing.Scope)
+			}
+			if !sc.listed && !sc.declared && sc.restored == 0 {
+				delete(w.scopes, service)
+			}
+		}
+		if w.deleted && len(w.scopes) == 0 {
+			delete(t.watchers, name)
+		}
+	}
+}
+
+// providers returns, by service, the sorted names of the sources that provide instances.
+func (t *term) providers() map[string][]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out := map[string][]string{}
+	for _, name := range slices.Sorted(maps.Keys(t.watchers)) {
+		for service, sc := range t.watchers[name].scopes {
+			if sc.count() > 0 {
+				out[service] = append(out[service], name)
+			}
+		}
+	}
+	return out
+}
+
+// editWorkload calls edit for each of a workload's instances, and returns their IDs.
+func (t *term) editWorkload(workload Workload, edit func(*scope, Instance)) (ids []string, _ error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	synced := t.loaded
+	for name, w := range t.watchers {
+		if name != workload.Source && (workload.Source != "" || w.typ == "kubernetes") {
+			continue
+		}
+		synced = synced && (w.synced || !t.allows(name, workload.Service))
+		sc := w.scopes[workload.Service]
+		if sc == nil || !sc.allowed {
+			continue
+		}
+		for _, i := range sc.instancesOf(workload.ID) {
+			edit(sc, i)
+			ids = append(ids, sc.id(i))
+		}
+		t.publish(w, sc)
+	}
+	switch {
+	case len(ids) > 0:
+		return ids, nil
+	case !synced:
+		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "the sources of %s have not been listed yet", workload.Service)
+	}
+	return nil, errcode.New(errcode.NotFound, "to list the instances, run: fairlead instances "+workload.Service,
+		"workload %s is not an instance of %s", workload.ID, workload.Service)
+}
