@@ -1574,8 +1574,10 @@ type ProbeCheck struct {
 	Probe *Probe `protobuf:"bytes,1,opt,name=probe,proto3" json:"probe,omitempty"`
 	// The host names that the probe may send, in order of preference.
 	HostNames []string `protobuf:"bytes,2,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
-	// Makes an HTTP probe use HTTP/2 without TLS.
-	Http2         bool `protobuf:"varint,3,opt,name=http2,proto3" json:"http2,omitempty"`
+	// Makes an HTTP probe use HTTP/2.
+	Http2 bool `protobuf:"varint,3,opt,name=http2,proto3" json:"http2,omitempty"`
+	// Makes the probe use TLS, without verifying the certificate.
+	Tls           bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1627,6 +1629,13 @@ func (x *ProbeCheck) GetHostNames() []string {
 func (x *ProbeCheck) GetHttp2() bool {
 	if x != nil {
 		return x.Http2
+	}
+	return false
+}
+
+func (x *ProbeCheck) GetTls() bool {
+	if x != nil {
+		return x.Tls
 	}
 	return false
 }
@@ -1799,13 +1808,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05check\x18\x04 \x01(\v2\x17.fairlead.v1.ProbeCheckR\x05check\x125\n" +
 	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x1f\n" +
 	"\vsole_prober\x18\x06 \x01(\bR\n" +
-	"soleProber\"k\n" +
+	"soleProber\"}\n" +
 	"\n" +
 	"ProbeCheck\x12(\n" +
 	"\x05probe\x18\x01 \x01(\v2\x12.fairlead.v1.ProbeR\x05probe\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x02 \x03(\tR\thostNames\x12\x14\n" +
-	"\x05http2\x18\x03 \x01(\bR\x05http2\"(\n" +
+	"\x05http2\x18\x03 \x01(\bR\x05http2\x12\x10\n" +
+	"\x03tls\x18\x04 \x01(\bR\x03tls\"(\n" +
 	"\bProbeNow\x12\x1c\n" +
 	"\tinstances\x18\x01 \x03(\rR\tinstances*\x91\x01\n" +
 	"\vProbeResult\x12\x1c\n" +

@@ -34,6 +34,10 @@ type SignalSet struct {
 type ProbeCheck struct {
 	Kind string `json:"kind"`           // tcp, http or grpc
 	Path string `json:"path,omitempty"` // HTTP path or gRPC service name
+	// TLS makes the probe use TLS, without verifying the certificate.
+	TLS bool `json:"tls,omitempty"`
+	// Host is the HTTP host name, gRPC authority and TLS server name to send.
+	Host string `json:"host,omitempty"`
 }
 
 // Contract is a service's health contract: the thresholds that turn evidence into verdicts. See
@@ -163,6 +167,9 @@ func (c Contract) validateMinWeights() (errs []error) {
 func (c Contract) validateProbeSettings() (errs []error) {
 	if c.Check == nil {
 		return nil
+	}
+	if u, err := url.Parse("//" + c.Check.Host); err != nil || u.Host != c.Check.Host {
+		errs = append(errs, fmt.Errorf("check: invalid host %q: use a name such as api.example.com", c.Check.Host))
 	}
 	switch c.Check.Kind {
 	case "http":

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -51,8 +52,9 @@ type fixture struct {
 	now          func() time.Time // for the next leader; nil means time.Now
 	stopping     []string         // stopping slots for the next leader
 
-	retired   bool // whether the next leader treats the host as retired
-	checkPort func(context.Context, string) error
+	orchestrators *orchestrator.Manager // optional
+	retired       bool                  // whether the next leader treats the host as retired
+	checkPort     func(context.Context, string) error
 }
 
 func withFixture(t *testing.T, f func(r *fixture)) {
@@ -89,7 +91,11 @@ func (r *fixture) startLeader() *runningEngine {
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
 	hosts := host.Source{Hosts: r.source()}
 	sources := func(l Leader) []source.Source {
-		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.LastChange}}
+		all := []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.LastChange}}
+		if r.orchestrators != nil {
+			all = append(all, r.orchestrators.Source(l))
+		}
+		return all
 	}
 	l := &runningEngine{
 		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now}),

@@ -23,8 +23,10 @@ func (ls *leaderState) newInventory(sources []source.Source, numericIDs map[stri
 
 // updateInstance passes a new or changed instance on to health evaluation, probing and storage.
 func (ls *leaderState) updateInstance(x registry.Instance) {
-	if ls.services[x.Service] == nil {
+	// The usable health signals depend on the source, which changes if the name is reused.
+	if s := ls.services[x.Service]; s == nil || s.source != x.Source && !x.Gone {
 		ls.applySettings(x.Service)
+		ls.services[x.Service].source = x.Source
 	}
 	ls.eval.SetInstance(x, nil)
 	ls.trackInstance(x)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
@@ -11,9 +12,10 @@ import (
 // serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
 	route        routetable.Route
-	routed       bool     // the controller publishes a route
-	routePending bool     // the view does not reflect the latest route or planned stop yet
-	revisions    []string // revision labels of the instances; set only if Fairlead does not deploy them
+	routed       bool            // the controller publishes a route
+	routePending bool            // the view does not reflect the latest route or planned stop yet
+	revisions    []string        // revision labels of the instances; set only if Fairlead does not deploy them
+	source       registry.Source // of the latest instance
 	errors       errorRate
 	traffic      serviceTraffic
 	lastRequest  time.Time // when a client last reported a request

@@ -29,7 +29,7 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 		}
 		query := func(r *Registry) []any {
 			return []any{
-				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.byService)), r.ServicesFrom(Lease),
+				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.byService)), slices.Sorted(r.Revisions("a", Lease)),
 				r.ByService("a"), r.InScope(Host, "a"), r.AllFromSource("a", Lease),
 			}
 		}

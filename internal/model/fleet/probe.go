@@ -72,6 +72,9 @@ type NetworkCheck struct {
 	Probe
 	// HostNames lists the host names that the instance may expect, in order of preference.
 	HostNames []string
-	// HTTP2 makes an HTTP probe use HTTP/2 without TLS.
+	// HTTP2 makes an HTTP probe use HTTP/2.
 	HTTP2 bool
+	// TLS makes the probe use TLS. As in Kubernetes, the certificate is not verified. The server name
+	// is the first host name.
+	TLS bool
 }

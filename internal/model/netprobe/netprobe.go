@@ -5,11 +5,13 @@ package netprobe
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -59,7 +61,7 @@ func (t *Target) Check(ctx context.Context, dial Dial, c fleet.NetworkCheck) err
 	if c.Type == fleet.ProbeHTTP {
 		return t.checkHTTP(ctx, dial, c)
 	}
-	conn, err := t.connect(ctx, dial)
+	conn, err := t.connect(ctx, dial, c, t.hostNames(c)[0])
 	if err != nil {
 		return err
 	}
@@ -70,14 +72,28 @@ func (t *Target) Check(ctx context.Context, dial Dial, c fleet.NetworkCheck) err
 	return nil
 }
 
-func (t *Target) connect(ctx context.Context, dial Dial) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+// connect opens a connection, and completes the TLS handshake if the check uses TLS.
+func (t *Target) connect(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostName string) (net.Conn, error) {
+	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	conn, err := dial(ctx, "tcp", t.Address)
+	conn, err := dial(dialCtx, "tcp", t.Address)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 	}
-	return conn, nil
+	if !c.TLS {
+		return conn, nil
+	}
+	// A probe sends no secrets, and certificates rarely name an instance's address.
+	cfg := &tls.Config{InsecureSkipVerify: true, ServerName: (&url.URL{Host: hostName}).Hostname()}
+	if c.HTTP2 || c.Type == fleet.ProbeGRPC {
+		cfg.NextProtos = []string{"h2"}
+	}
+	secure := tls.Client(conn, cfg)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = conn.Close() // the handshake's error is the one to report
+		return nil, fmt.Errorf("TLS handshake failed: %w", err)
+	}
+	return struct{ net.Conn }{secure}, nil // hide the type, so that clients treat it as a plain connection
 }
 
 // hostNames returns the names to try, in order. It returns at least one.
@@ -133,7 +149,7 @@ func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostN
 	for key, value := range c.Headers {
 		req.Header.Set(key, value)
 	}
-	conn, err := t.connect(ctx, dial)
+	conn, err := t.connect(ctx, dial, c, hostName)
 	if err != nil {
 		return 0, err
 	}

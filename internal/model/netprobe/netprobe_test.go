@@ -53,3 +53,33 @@ func TestCheck_HTTP(t *testing.T) {
 		}
 	}
 }
+
+func TestCheck_TLS(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.TLS.ServerName != "shop" || r.URL.Path == "/h2" && r.ProtoMajor != 2 {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	}))
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	defer server.Close()
+	plain := httptest.NewServer(http.NotFoundHandler())
+	defer plain.Close()
+	tcp, names := fleet.Probe{Type: fleet.ProbeTCP}, []string{"shop:443"}
+	for _, test := range []struct {
+		server *httptest.Server
+		check  fleet.NetworkCheck
+		pass   bool
+	}{
+		{server, fleet.NetworkCheck{Probe: fleet.HTTPProbe("/"), HostNames: names, TLS: true}, true},
+		{server, fleet.NetworkCheck{Probe: fleet.HTTPProbe("/h2"), HostNames: names, TLS: true, HTTP2: true}, true},
+		{server, fleet.NetworkCheck{Probe: fleet.HTTPProbe("/"), HostNames: names}, false},
+		{server, fleet.NetworkCheck{Probe: tcp, TLS: true}, true},
+		{plain, fleet.NetworkCheck{Probe: tcp, TLS: true}, false},
+	} {
+		target := &Target{Address: test.server.Listener.Addr().String()}
+		if err := target.Check(t.Context(), DefaultDial, test.check); (err == nil) != test.pass {
+			t.Errorf("%+v: %v, want pass=%t", test.check, err, test.pass)
+		}
+	}
+}

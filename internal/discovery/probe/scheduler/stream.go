@@ -279,6 +279,9 @@ func (sc *Scheduler) Describe(id string) string {
 	}
 	slices.Sort(probers)
 	check := strings.TrimSpace(string(x.Check.Type) + " " + x.Check.Path + x.Check.GRPCService)
+	if x.Check.TLS {
+		check += " over TLS"
+	}
 	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, check)
 }
 

@@ -106,8 +106,11 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 		if check.Type == fleet.ProbeGRPC {
 			check.Path, check.GRPCService = "", c.Check.Path
 		}
+		if check.TLS = c.Check.TLS; c.Check.Host != "" {
+			check.HostNames = []string{c.Check.Host}
+		}
 	}
-	if check.Type == fleet.ProbeHTTP || check.Type == fleet.ProbeGRPC {
+	if check.Type == fleet.ProbeHTTP || check.Type == fleet.ProbeGRPC || check.TLS {
 		return &check
 	}
 	return tcpCheck
