@@ -1,0 +1,283 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+)
+
+// fakeCluster is an orchestrator that lists its pods at the start and on request.
+type fakeCluster struct {
+	mu       sync.Mutex
+	reporter orchestrator.Reporter
+	pods     []orchestrator.Instance // of the service "web"
+	down     bool
+	listings int
+}
+
+func (*fakeCluster) MaxLag() time.Duration { return time.Hour }
+
+func (c *fakeCluster) Run(ctx context.Context, r orchestrator.Reporter) {
+	for {
+		c.mu.Lock()
+		if c.reporter = r; c.down {
+			r.Fail(remote.Errorf(remote.PermissionDenied, "", "forbidden"))
+		} else if c.listings++; c.pods == nil {
+			r.Replace(nil)
+		} else {
+			r.Replace(map[string]orchestrator.Service{"web": {Instances: c.pods}})
+		}
+		c.mu.Unlock()
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.RelistRequested():
+		}
+	}
+}
+
+// set changes the cluster's state without an event.
+func (c *fakeCluster) set(down bool, pods []orchestrator.Instance) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.down, c.pods = down, pods
+}
+
+// event reports pods without changing what the next listing returns.
+func (c *fakeCluster) event(pods []orchestrator.Instance, stopped ...string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reporter.Update("web", orchestrator.Service{Instances: pods, Stopped: stopped})
+}
+
+// pods returns ready pods. The suffix "!" makes one unready, and "-" terminating.
+func pods(names string) (out []orchestrator.Instance) {
+	for _, word := range strings.Fields(names) {
+		name := strings.TrimRight(word, "!-")
+		out = append(out, orchestrator.Instance{
+			Key: name, Workload: name, Name: name, Address: name + ":80",
+			Ready: name == word, Terminating: strings.HasSuffix(word, "-"),
+		})
+	}
+	return out
+}
+
+// clusterFixture runs a leader with the source "a", which has the pods a1 to a4 in rotation.
+type clusterFixture struct {
+	*fixture
+	leader   *runningEngine
+	manager  *orchestrator.Manager
+	clusters map[string]*fakeCluster
+}
+
+func (f *clusterFixture) add(name, podNames string) {
+	f.t.Helper()
+	f.clusters[name].set(false, pods(podNames))
+	spec := &pb.SourceSpec{Type: &pb.SourceSpec_Ecs{Ecs: &pb.ECSSource{Cluster: name}}}
+	if _, err := f.manager.SetSource(f.t.Context(), name, spec, orchestrator.WriteOptions{}); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *clusterFixture) share(sources ...string) error {
+	_, err := f.manager.SetServiceSources(f.t.Context(), "web", sources, orchestrator.WriteOptions{})
+	return err
+}
+
+// expect waits, and then checks which pods are in rotation.
+func (f *clusterFixture) expect(after time.Duration, want string) {
+	f.t.Helper()
+	time.Sleep(after)
+	synctest.Wait()
+	var got []string
+	if v := f.leader.View("web"); v != nil {
+		for _, e := range v.Endpoints {
+			if e.InRotation() {
+				got = append(got, strings.TrimSuffix(e.Address, ":80"))
+			}
+		}
+	}
+	if slices.Sort(got); strings.Join(got, " ") != want {
+		f.t.Fatalf("in rotation after %s: %v, want %s", after, got, want)
+	}
+}
+
+func (f *clusterFixture) expectProblems(want string) {
+	f.t.Helper()
+	sources, _, err := f.manager.List(f.t.Context())
+	var got []string
+	for _, s := range sources {
+		for _, p := range s.Problems {
+			got = append(got, fmt.Sprint(s.Name, ":", p.Reason))
+		}
+	}
+	if strings.Join(got, " ") != want || err != nil || len(f.manager.ServiceAlerts("web")) != len(got) {
+		f.t.Fatalf("problems = %v, %v with alerts %v; want %s", got, err, f.manager.ServiceAlerts("web"), want)
+	}
+}
+
+func (f *clusterFixture) restart() {
+	f.leader.stop()
+	f.leader = f.startLeader()
+}
+
+func TestOrchestrator(t *testing.T) {
+	const all = "a1 a2 a3 a4"
+	const instant, settle = 100 * time.Millisecond, 4 * time.Second
+	for name, test := range map[string]func(*testing.T, *clusterFixture, *fakeCluster){
+		"TerminationIsPublishedBeforeTheNextTick": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1- a2 a3 a4"))
+			f.expect(instant, "a2 a3 a4")
+			a.event(pods("a4"), "a2", "a3")
+			f.expect(instant, "a4")
+			if a.listings != 1 {
+				t.Errorf("explained exits caused %d listings", a.listings-1)
+			}
+		},
+		"ReadinessGoesThroughTheGuard": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1! a2 a3 a4"))
+			f.expect(settle, "a2 a3 a4")
+			a.event(pods("a1! a2! a3! a4! a5!"))
+			f.expect(time.Minute, all)
+		},
+		"MassRemovalNeedsAFreshListing": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(nil)
+			for range 50 {
+				f.expect(instant, all)
+			}
+			a.set(true, nil)
+			a.event(pods("a1"))
+			f.expect(time.Hour, all)
+			f.expectProblems("a:PermissionDenied")
+			a.set(false, pods("a1"))
+			f.restart()
+			f.expect(settle, "a1")
+			f.expectProblems("")
+		},
+		"NewLeaderKeepsInstancesOfAFailingSource": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			before := f.leader.View("web").Endpoints[0].ID
+			a.set(true, nil)
+			f.restart()
+			f.expect(time.Hour, all)
+			if err := f.manager.DeleteSource(t.Context(), "a", false); !errors.Is(err, errcode.Invalid) {
+				t.Errorf("deleting the only source: %v", err)
+			}
+			a.set(false, pods(all))
+			f.restart()
+			f.expect(settle, all)
+			if after := f.leader.View("web").Endpoints[0].ID; after != before {
+				t.Errorf("instance ID changed from %s to %s", before, after)
+			}
+		},
+		"SecondSourceNeedsADeclaration": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.add("0b", "b1")
+			f.expect(settle, all)
+			f.restart()
+			f.expect(settle, all)
+			f.expectProblems("0b:NameCollision")
+			for _, sources := range [][]string{{"0b"}, {"a", "typo"}} {
+				if err := f.share(sources...); !errors.Is(err, errcode.Invalid) {
+					t.Errorf("declaring %v: %v", sources, err)
+				}
+			}
+			if err := f.share("a", "0b"); err != nil {
+				t.Fatal(err)
+			}
+			f.expect(settle, all+" b1")
+			f.expectProblems("")
+			if err := f.share("0b"); err != nil {
+				t.Fatal(err)
+			}
+			f.expect(settle, "b1")
+			f.expectProblems("a:NameCollision")
+		},
+		"NameIsReservedWhileItHasInstances": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			declare := func() error {
+				_, err := static.Declare(t.Context(), f.store, "web", []static.Endpoint{{Address: "s1:80"}})
+				return err
+			}
+			if err := declare(); !errors.Is(err, ownership.ErrTaken) {
+				t.Fatalf("taking a discovered name: %v", err)
+			}
+			if err := f.manager.DeleteSource(t.Context(), "a", true); err != nil {
+				t.Fatal(err)
+			}
+			f.expect(2*time.Second, "")
+			if !f.leader.View("web").Empty {
+				t.Error("the view does not tell clients to drop their endpoints")
+			}
+			f.expect(10*time.Second, "")
+			if err := declare(); err != nil {
+				t.Fatal(err)
+			}
+			f.add("a", all)
+			f.expect(settle, "s1")
+			f.expectProblems("a:NameCollision")
+		},
+		"SelfReportAffectsOnlyItsWorkload": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			for _, w := range []orchestrator.Workload{{Service: "other", ID: "a1"}, {Service: "web"}, {Service: "web", Source: "0b", ID: "a1"}} {
+				if err := f.manager.SelfReport(w, fleet.SelfReport{Unready: true}); !errors.Is(err, errcode.NotFound) {
+					t.Errorf("report by %+v: %v", w, err)
+				}
+			}
+			if err := f.manager.SelfReport(orchestrator.Workload{Service: "web", ID: "a1"}, fleet.SelfReport{Unready: true}); err != nil {
+				t.Fatal(err)
+			}
+			f.expect(settle, "a2 a3 a4")
+			f.expect(orchestrator.SelfReportTTL+time.Minute, all)
+		},
+		"WithdrawReturnsAfterPublication": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			start := time.Now()
+			if err := f.manager.Withdraw(t.Context(), orchestrator.Workload{Service: "web", ID: "a2"}); err != nil || time.Since(start) > instant {
+				t.Fatalf("Withdraw = %v after %s", err, time.Since(start))
+			}
+			f.expect(0, "a1 a3 a4")
+			a.event(pods(all))
+			f.expect(time.Minute, "a1 a3 a4")
+			restarted := pods(all)
+			restarted[1].Key += "/1"
+			a.event(restarted)
+			f.expect(settle, all)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				f := &clusterFixture{fixture: r, clusters: map[string]*fakeCluster{"a": {}, "0b": {}}}
+				f.manager = orchestrator.New(orchestrator.Config{
+					Records: orchestrator.Records{Store: r.store},
+					NewProvider: func(spec *pb.SourceSpec, _ *slog.Logger) (orchestrator.Provider, error) {
+						return f.clusters[spec.GetEcs().GetCluster()], nil
+					},
+					StaleCallers: func(service string, ids []string) routing.StaleCallers {
+						if e, _ := f.leader.View(service).Endpoint(ids[0]); e.InRotation() {
+							return routing.StaleCallers{Callers: 1}
+						}
+						return routing.StaleCallers{}
+					},
+				})
+				r.orchestrators = f.manager
+				f.leader = r.startLeader()
+				defer func() { f.leader.stop() }()
+				f.add("a", all)
+				f.expect(settle+300*time.Millisecond, all)
+				test(r.t, f, f.clusters["a"])
+			})
+		})
+	}
+}
