@@ -165,6 +165,10 @@ func (m *Moto) EnforceIAM(t testing.TB, policyFiles ...string) {
 		for _, s := range policy.Statement {
 			if s.Effect == "Allow" {
 				actions = append(actions, s.Action)
+				// AWS authorizes the batch operation as sqs:DeleteMessage, but moto uses its own name.
+				if strings.Contains(fmt.Sprint(s.Action), "sqs:DeleteMessage") {
+					actions = append(actions, "sqs:DeleteMessageBatch")
+				}
 			}
 		}
 	}

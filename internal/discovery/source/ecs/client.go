@@ -1,0 +1,220 @@
+package ecs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/ec2"
+	"github.com/aws/aws-sdk-go-v2/service/ecs"
+	"github.com/aws/aws-sdk-go-v2/service/ecs/types"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
+	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
+	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+)
+
+const (
+	// maxBatch is the limit of ListTasks, DescribeTasks and DescribeContainerInstances.
+	maxBatch = 100
+	// cacheTTL limits the time until a change to the tags of a task definition is noticed.
+	cacheTTL = 5 * time.Minute
+)
+
+// client reads one cluster. It is safe for concurrent use.
+type client struct {
+	cluster     string
+	ecs         *ecs.Client
+	ec2         *ec2.Client
+	definitions cache[definition] // by ARN
+	hostIPs     cache[string]     // by the ARN of a container instance
+}
+
+func newClient(cfg aws.Config, cluster string) *client {
+	return &client{cluster: cluster, ecs: ecs.NewFromConfig(cfg), ec2: ec2.NewFromConfig(cfg)}
+}
+
+// listTasks returns the IDs of the tasks whose desired status is RUNNING.
+func (c *client) listTasks(ctx context.Context) (ids []string, err error) {
+	in := &ecs.ListTasksInput{Cluster: &c.cluster, DesiredStatus: types.DesiredStatusRunning, MaxResults: aws.Int32(maxBatch)}
+	for {
+		out, err := c.ecs.ListTasks(ctx, in)
+		if err != nil {
+			return nil, awsconfig.Classify("ecs:ListTasks", err)
+		}
+		for _, arn := range out.TaskArns {
+			ids = append(ids, path.Base(arn))
+		}
+		if in.NextToken = out.NextToken; aws.ToString(in.NextToken) == "" {
+			return ids, nil
+		}
+	}
+}
+
+// describeTasks returns the tasks with the given IDs, and the IDs that are unknown to ECS.
+func (c *client) describeTasks(ctx context.Context, ids []string) (tasks []task, missing []string, err error) {
+	for batch := range slices.Chunk(unique(ids), maxBatch) {
+		out, err := c.ecs.DescribeTasks(ctx, &ecs.DescribeTasksInput{Cluster: &c.cluster, Tasks: batch, Include: []types.TaskField{types.TaskFieldTags}})
+		if err == nil {
+			err = checkFailures(out.Failures)
+		}
+		if err != nil {
+			return nil, nil, awsconfig.Classify("ecs:DescribeTasks", err)
+		}
+		for _, failure := range out.Failures {
+			missing = append(missing, path.Base(aws.ToString(failure.Arn)))
+		}
+		converted, err := c.convert(ctx, out.Tasks)
+		if err != nil {
+			return nil, nil, err
+		}
+		tasks = append(tasks, converted...)
+	}
+	return tasks, missing, nil
+}
+
+// checkFailures returns an error if an item of a batch failed for a reason other than its absence.
+func checkFailures(failures []types.Failure) error {
+	for _, f := range failures {
+		if reason := aws.ToString(f.Reason); reason != "MISSING" {
+			return fmt.Errorf("cannot describe %s: %s", aws.ToString(f.Arn), reason)
+		}
+	}
+	return nil
+}
+
+// convert converts one batch of tasks, and fetches the definitions and hosts that they refer to.
+func (c *client) convert(ctx context.Context, described []types.Task) ([]task, error) {
+	tasks, definitions := make([]task, len(described)), make([]definition, len(described))
+	var hosts []string
+	for i := range described {
+		t := &described[i]
+		tasks[i] = task{id: path.Base(aws.ToString(t.TaskArn)), version: t.Version, phase: phaseOf(aws.ToString(t.DesiredStatus), aws.ToString(t.LastStatus))}
+		if tasks[i].phase != running {
+			continue
+		}
+		def, err := c.definition(ctx, aws.ToString(t.TaskDefinitionArn))
+		if _, rejected := errors.AsType[*types.ClientException](err); rejected {
+			// This concerns one definition, and must not stop the discovery of other tasks.
+			tasks[i].instance.Revision = path.Base(aws.ToString(t.TaskDefinitionArn))
+			tasks[i].problem = &remote.Error{Reason: remote.NotFound, Remedy: "replace the tasks that use this task definition", Err: err}
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		definitions[i], tasks[i].service = def, def.tagsWith(t.Tags)[awspoll.ServiceTag]
+		if tasks[i].service != "" && interfaceIP(t) == "" && t.ContainerInstanceArn != nil {
+			hosts = append(hosts, *t.ContainerInstanceArn)
+		}
+	}
+	ips, err := c.describeHosts(ctx, hosts)
+	if err != nil {
+		return nil, err
+	}
+	for i := range tasks {
+		if t := &described[i]; tasks[i].service != "" {
+			tasks[i].instance, tasks[i].problem = newInstance(t, definitions[i], ips[aws.ToString(t.ContainerInstanceArn)])
+		}
+	}
+	return tasks, nil
+}
+
+func (c *client) definition(ctx context.Context, arn string) (definition, error) {
+	if def, ok := c.definitions.get(arn); ok {
+		return def, nil
+	}
+	out, err := c.ecs.DescribeTaskDefinition(ctx, &ecs.DescribeTaskDefinitionInput{
+		TaskDefinition: &arn, Include: []types.TaskDefinitionField{types.TaskDefinitionFieldTags},
+	})
+	if err == nil && out.TaskDefinition == nil {
+		err = errors.New("the response is empty")
+	}
+	if err != nil {
+		return definition{}, awsconfig.Classify("ecs:DescribeTaskDefinition", err)
+	}
+	def := newDefinition(out.TaskDefinition, out.Tags)
+	c.definitions.set(arn, def)
+	return def, nil
+}
+
+// describeHosts returns the IP addresses of at most maxBatch container instances, by ARN.
+func (c *client) describeHosts(ctx context.Context, arns []string) (map[string]string, error) {
+	ips := map[string]string{}
+	arns = slices.DeleteFunc(unique(arns), func(arn string) (cached bool) {
+		ips[arn], cached = c.hostIPs.get(arn)
+		return cached
+	})
+	if len(arns) == 0 {
+		return ips, nil
+	}
+	out, err := c.ecs.DescribeContainerInstances(ctx, &ecs.DescribeContainerInstancesInput{Cluster: &c.cluster, ContainerInstances: arns})
+	if err == nil {
+		err = checkFailures(out.Failures)
+	}
+	if err != nil {
+		return nil, awsconfig.Classify("ecs:DescribeContainerInstances", err)
+	}
+	var ids []string
+	for _, host := range out.ContainerInstances {
+		ids = append(ids, aws.ToString(host.Ec2InstanceId))
+	}
+	machines, err := awspoll.DescribeMachines(ctx, c.ec2, ids)
+	if err != nil {
+		return nil, err
+	}
+	for _, host := range out.ContainerInstances {
+		if machine, ok := machines[aws.ToString(host.Ec2InstanceId)]; ok {
+			arn := aws.ToString(host.ContainerInstanceArn)
+			ips[arn] = machine.IP
+			c.hostIPs.set(arn, machine.IP)
+		}
+	}
+	return ips, nil
+}
+
+func (c *client) pruneCaches() {
+	c.definitions.prune()
+	c.hostIPs.prune()
+}
+
+func unique(s []string) []string { return slices.Compact(slices.Sorted(slices.Values(s))) }
+
+// cache holds values until they are pruned. The zero value is empty, and is safe for concurrent use.
+type cache[V any] struct {
+	mu      sync.Mutex
+	entries map[string]cacheEntry[V]
+}
+
+type cacheEntry[V any] struct {
+	value V
+	added time.Time
+}
+
+func (c *cache[V]) get(key string) (V, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e, ok := c.entries[key]
+	return e.value, ok
+}
+
+func (c *cache[V]) set(key string, value V) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.entries == nil {
+		c.entries = map[string]cacheEntry[V]{}
+	}
+	c.entries[key] = cacheEntry[V]{value, time.Now()}
+}
+
+// prune removes the values that are older than cacheTTL.
+func (c *cache[V]) prune() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.entries, func(_ string, e cacheEntry[V]) bool { return time.Since(e.added) > cacheTTL })
+}
