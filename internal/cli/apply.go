@@ -92,10 +92,14 @@ func (set manifestSet) printDryRun(c *invocation, cl *client, complete bool) err
 	return nil
 }
 
-// apply sets the secrets and jobs, submits each service and then waits for the rollouts.
+// apply sets the secrets, integrations and jobs, submits each service and then waits for the rollouts.
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	written, err := c.applySecrets(cl, set.secrets)
 	if err != nil {
+		return c.applyExitError(written, err)
+	}
+	changed, err := set.applyIntegrations(c, cl)
+	if written = written || changed; err != nil {
 		return c.applyExitError(written, err)
 	}
 	for _, j := range set.jobs {

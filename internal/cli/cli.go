@@ -53,7 +53,7 @@ type commands struct {
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
-	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads from YAML files."`
+	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update workloads, sources and sinks from YAML files."`
 	Diff     diffCmd     `cmd:"" group:"Deploy" help:"Show the changes that apply would make."`
 	Schema   schemaCmd   `cmd:"" minor:"" group:"Deploy" help:"Print the JSON Schema of manifests."`
 	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances, or the range for autoscaling."`

@@ -50,7 +50,11 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool)
 	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
 		fmt.Fprintf(c.env.Stderr, "secret %s would be set; its values are not compared\n", name)
 	}
-	diffs := []manifest.Difference{}
+	diffs, err := set.checkIntegrations(c, cl)
+	if err != nil {
+		return false, err
+	}
+	diffs = append([]manifest.Difference{}, diffs...) // print [] rather than null
 	for _, j := range set.jobs {
 		rotated, err := c.compareSecrets(cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
 		if err != nil {

@@ -18,6 +18,8 @@ type manifestSet struct {
 	services []*manifestService
 	jobs     []*manifestJob
 	secrets  map[string]manifest.Secret
+
+	integrations []manifest.Integration
 }
 
 type manifestService struct {
@@ -52,7 +54,7 @@ func (f fileFlag) loadManifests(c *invocation) (manifestSet, error) {
 		return manifestSet{}, errcode.New(errcode.Invalid, "see docs/reference/manifest.md, or run `fairlead schema`",
 			"%s has errors; nothing was changed", name)
 	}
-	set := manifestSet{secrets: file.Secrets}
+	set := manifestSet{secrets: file.Secrets, integrations: file.Integrations}
 	for _, parsed := range file.Services {
 		s := &manifestService{Service: parsed}
 		if err := s.loadProgram(c, dir); err != nil {
@@ -127,6 +129,9 @@ func (set manifestSet) buildRequests(c *invocation, cl *client, force bool) erro
 		if s.base.GetClusterLocal() && !s.ClusterLocal {
 			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)
 		}
+	}
+	if _, err := set.checkIntegrations(c, cl); err != nil {
+		return err
 	}
 	return set.buildJobRequests(c, cl, force)
 }

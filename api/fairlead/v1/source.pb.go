@@ -578,6 +578,51 @@ func (x *ServiceSources) GetSources() []string {
 	return nil
 }
 
+// ExternalServiceSpec is the spec of an ExternalService manifest. See SetServiceSources.
+type ExternalServiceSpec struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Sources       []string               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExternalServiceSpec) Reset() {
+	*x = ExternalServiceSpec{}
+	mi := &file_fairlead_v1_source_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExternalServiceSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExternalServiceSpec) ProtoMessage() {}
+
+func (x *ExternalServiceSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_source_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExternalServiceSpec.ProtoReflect.Descriptor instead.
+func (*ExternalServiceSpec) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ExternalServiceSpec) GetSources() []string {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
 type SetSourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -590,7 +635,7 @@ type SetSourceRequest struct {
 
 func (x *SetSourceRequest) Reset() {
 	*x = SetSourceRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[7]
+	mi := &file_fairlead_v1_source_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +647,7 @@ func (x *SetSourceRequest) String() string {
 func (*SetSourceRequest) ProtoMessage() {}
 
 func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[7]
+	mi := &file_fairlead_v1_source_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +660,7 @@ func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceRequest.ProtoReflect.Descriptor instead.
 func (*SetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SetSourceRequest) GetName() string {
@@ -649,7 +694,7 @@ type SetSourceResponse struct {
 
 func (x *SetSourceResponse) Reset() {
 	*x = SetSourceResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[8]
+	mi := &file_fairlead_v1_source_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +706,7 @@ func (x *SetSourceResponse) String() string {
 func (*SetSourceResponse) ProtoMessage() {}
 
 func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[8]
+	mi := &file_fairlead_v1_source_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +719,7 @@ func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceResponse.ProtoReflect.Descriptor instead.
 func (*SetSourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetSourceResponse) GetResult() string {
@@ -695,7 +740,7 @@ type DeleteSourceRequest struct {
 
 func (x *DeleteSourceRequest) Reset() {
 	*x = DeleteSourceRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[9]
+	mi := &file_fairlead_v1_source_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +752,7 @@ func (x *DeleteSourceRequest) String() string {
 func (*DeleteSourceRequest) ProtoMessage() {}
 
 func (x *DeleteSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[9]
+	mi := &file_fairlead_v1_source_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +765,7 @@ func (x *DeleteSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSourceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DeleteSourceRequest) GetName() string {
@@ -745,7 +790,7 @@ type DeleteSourceResponse struct {
 
 func (x *DeleteSourceResponse) Reset() {
 	*x = DeleteSourceResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[10]
+	mi := &file_fairlead_v1_source_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -757,7 +802,7 @@ func (x *DeleteSourceResponse) String() string {
 func (*DeleteSourceResponse) ProtoMessage() {}
 
 func (x *DeleteSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[10]
+	mi := &file_fairlead_v1_source_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -770,7 +815,7 @@ func (x *DeleteSourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSourceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{11}
 }
 
 type ListSourcesRequest struct {
@@ -781,7 +826,7 @@ type ListSourcesRequest struct {
 
 func (x *ListSourcesRequest) Reset() {
 	*x = ListSourcesRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[11]
+	mi := &file_fairlead_v1_source_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +838,7 @@ func (x *ListSourcesRequest) String() string {
 func (*ListSourcesRequest) ProtoMessage() {}
 
 func (x *ListSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[11]
+	mi := &file_fairlead_v1_source_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +851,7 @@ func (x *ListSourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSourcesRequest.ProtoReflect.Descriptor instead.
 func (*ListSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{12}
 }
 
 type ListSourcesResponse struct {
@@ -820,7 +865,7 @@ type ListSourcesResponse struct {
 
 func (x *ListSourcesResponse) Reset() {
 	*x = ListSourcesResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[12]
+	mi := &file_fairlead_v1_source_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +877,7 @@ func (x *ListSourcesResponse) String() string {
 func (*ListSourcesResponse) ProtoMessage() {}
 
 func (x *ListSourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[12]
+	mi := &file_fairlead_v1_source_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +890,7 @@ func (x *ListSourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSourcesResponse.ProtoReflect.Descriptor instead.
 func (*ListSourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSourcesResponse) GetSources() []*Source {
@@ -866,15 +911,16 @@ type SetServiceSourcesRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// Empty deletes the declaration.
-	Sources       []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
-	DryRun        bool     `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Sources []string `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty"`
+	// Validates the request, except that the sources need not exist yet, and stores nothing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetServiceSourcesRequest) Reset() {
 	*x = SetServiceSourcesRequest{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[13]
+	mi := &file_fairlead_v1_source_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +932,7 @@ func (x *SetServiceSourcesRequest) String() string {
 func (*SetServiceSourcesRequest) ProtoMessage() {}
 
 func (x *SetServiceSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[13]
+	mi := &file_fairlead_v1_source_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +945,7 @@ func (x *SetServiceSourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceSourcesRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetServiceSourcesRequest) GetService() string {
@@ -933,7 +979,7 @@ type SetServiceSourcesResponse struct {
 
 func (x *SetServiceSourcesResponse) Reset() {
 	*x = SetServiceSourcesResponse{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[14]
+	mi := &file_fairlead_v1_source_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +991,7 @@ func (x *SetServiceSourcesResponse) String() string {
 func (*SetServiceSourcesResponse) ProtoMessage() {}
 
 func (x *SetServiceSourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[14]
+	mi := &file_fairlead_v1_source_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1004,7 @@ func (x *SetServiceSourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceSourcesResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceSourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetServiceSourcesResponse) GetResult() string {
@@ -1018,7 +1064,9 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"D\n" +
 	"\x0eServiceSources\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
-	"\asources\x18\x02 \x03(\tR\asources\"l\n" +
+	"\asources\x18\x02 \x03(\tR\asources\"/\n" +
+	"\x13ExternalServiceSpec\x12\x18\n" +
+	"\asources\x18\x01 \x03(\tR\asources\"l\n" +
 	"\x10SetSourceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x04spec\x18\x02 \x01(\v2\x17.fairlead.v1.SourceSpecR\x04spec\x12\x17\n" +
@@ -1057,7 +1105,7 @@ func file_fairlead_v1_source_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_source_proto_rawDescData
 }
 
-var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_fairlead_v1_source_proto_goTypes = []any{
 	(*SourceSpec)(nil),                // 0: fairlead.v1.SourceSpec
 	(*KubernetesSource)(nil),          // 1: fairlead.v1.KubernetesSource
@@ -1066,41 +1114,42 @@ var file_fairlead_v1_source_proto_goTypes = []any{
 	(*Source)(nil),                    // 4: fairlead.v1.Source
 	(*IntegrationProblem)(nil),        // 5: fairlead.v1.IntegrationProblem
 	(*ServiceSources)(nil),            // 6: fairlead.v1.ServiceSources
-	(*SetSourceRequest)(nil),          // 7: fairlead.v1.SetSourceRequest
-	(*SetSourceResponse)(nil),         // 8: fairlead.v1.SetSourceResponse
-	(*DeleteSourceRequest)(nil),       // 9: fairlead.v1.DeleteSourceRequest
-	(*DeleteSourceResponse)(nil),      // 10: fairlead.v1.DeleteSourceResponse
-	(*ListSourcesRequest)(nil),        // 11: fairlead.v1.ListSourcesRequest
-	(*ListSourcesResponse)(nil),       // 12: fairlead.v1.ListSourcesResponse
-	(*SetServiceSourcesRequest)(nil),  // 13: fairlead.v1.SetServiceSourcesRequest
-	(*SetServiceSourcesResponse)(nil), // 14: fairlead.v1.SetServiceSourcesResponse
-	(*AWSAccess)(nil),                 // 15: fairlead.v1.AWSAccess
-	(*durationpb.Duration)(nil),       // 16: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),     // 17: google.protobuf.Timestamp
+	(*ExternalServiceSpec)(nil),       // 7: fairlead.v1.ExternalServiceSpec
+	(*SetSourceRequest)(nil),          // 8: fairlead.v1.SetSourceRequest
+	(*SetSourceResponse)(nil),         // 9: fairlead.v1.SetSourceResponse
+	(*DeleteSourceRequest)(nil),       // 10: fairlead.v1.DeleteSourceRequest
+	(*DeleteSourceResponse)(nil),      // 11: fairlead.v1.DeleteSourceResponse
+	(*ListSourcesRequest)(nil),        // 12: fairlead.v1.ListSourcesRequest
+	(*ListSourcesResponse)(nil),       // 13: fairlead.v1.ListSourcesResponse
+	(*SetServiceSourcesRequest)(nil),  // 14: fairlead.v1.SetServiceSourcesRequest
+	(*SetServiceSourcesResponse)(nil), // 15: fairlead.v1.SetServiceSourcesResponse
+	(*AWSAccess)(nil),                 // 16: fairlead.v1.AWSAccess
+	(*durationpb.Duration)(nil),       // 17: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),     // 18: google.protobuf.Timestamp
 }
 var file_fairlead_v1_source_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.SourceSpec.kubernetes:type_name -> fairlead.v1.KubernetesSource
 	2,  // 1: fairlead.v1.SourceSpec.ecs:type_name -> fairlead.v1.ECSSource
 	3,  // 2: fairlead.v1.SourceSpec.autoscaling:type_name -> fairlead.v1.AutoScalingSource
-	15, // 3: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
-	16, // 4: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
-	15, // 5: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
-	16, // 6: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
+	16, // 3: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
+	17, // 4: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
+	16, // 5: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
+	17, // 6: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
 	0,  // 7: fairlead.v1.Source.spec:type_name -> fairlead.v1.SourceSpec
-	16, // 8: fairlead.v1.Source.lag:type_name -> google.protobuf.Duration
+	17, // 8: fairlead.v1.Source.lag:type_name -> google.protobuf.Duration
 	5,  // 9: fairlead.v1.Source.problems:type_name -> fairlead.v1.IntegrationProblem
-	17, // 10: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
+	18, // 10: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
 	0,  // 11: fairlead.v1.SetSourceRequest.spec:type_name -> fairlead.v1.SourceSpec
 	4,  // 12: fairlead.v1.ListSourcesResponse.sources:type_name -> fairlead.v1.Source
 	6,  // 13: fairlead.v1.ListSourcesResponse.declarations:type_name -> fairlead.v1.ServiceSources
-	7,  // 14: fairlead.v1.SourceAPIService.SetSource:input_type -> fairlead.v1.SetSourceRequest
-	9,  // 15: fairlead.v1.SourceAPIService.DeleteSource:input_type -> fairlead.v1.DeleteSourceRequest
-	11, // 16: fairlead.v1.SourceAPIService.ListSources:input_type -> fairlead.v1.ListSourcesRequest
-	13, // 17: fairlead.v1.SourceAPIService.SetServiceSources:input_type -> fairlead.v1.SetServiceSourcesRequest
-	8,  // 18: fairlead.v1.SourceAPIService.SetSource:output_type -> fairlead.v1.SetSourceResponse
-	10, // 19: fairlead.v1.SourceAPIService.DeleteSource:output_type -> fairlead.v1.DeleteSourceResponse
-	12, // 20: fairlead.v1.SourceAPIService.ListSources:output_type -> fairlead.v1.ListSourcesResponse
-	14, // 21: fairlead.v1.SourceAPIService.SetServiceSources:output_type -> fairlead.v1.SetServiceSourcesResponse
+	8,  // 14: fairlead.v1.SourceAPIService.SetSource:input_type -> fairlead.v1.SetSourceRequest
+	10, // 15: fairlead.v1.SourceAPIService.DeleteSource:input_type -> fairlead.v1.DeleteSourceRequest
+	12, // 16: fairlead.v1.SourceAPIService.ListSources:input_type -> fairlead.v1.ListSourcesRequest
+	14, // 17: fairlead.v1.SourceAPIService.SetServiceSources:input_type -> fairlead.v1.SetServiceSourcesRequest
+	9,  // 18: fairlead.v1.SourceAPIService.SetSource:output_type -> fairlead.v1.SetSourceResponse
+	11, // 19: fairlead.v1.SourceAPIService.DeleteSource:output_type -> fairlead.v1.DeleteSourceResponse
+	13, // 20: fairlead.v1.SourceAPIService.ListSources:output_type -> fairlead.v1.ListSourcesResponse
+	15, // 21: fairlead.v1.SourceAPIService.SetServiceSources:output_type -> fairlead.v1.SetServiceSourcesResponse
 	18, // [18:22] is the sub-list for method output_type
 	14, // [14:18] is the sub-list for method input_type
 	14, // [14:14] is the sub-list for extension type_name
@@ -1125,7 +1174,7 @@ func file_fairlead_v1_source_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_source_proto_rawDesc), len(file_fairlead_v1_source_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

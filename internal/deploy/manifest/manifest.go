@@ -22,6 +22,8 @@ import (
 type File struct {
 	Services []Service // and worker pools
 	Jobs     []Job
+	// Integrations are in the order in which to apply them.
+	Integrations []Integration
 	// Secrets holds the file's Secret and ConfigMap objects, by secret name.
 	Secrets map[string]Secret
 }
@@ -49,7 +51,7 @@ func Parse(text []byte) (*File, []Problem) {
 		f.checkConfigMaps(document)
 		r.problems = append(r.problems, document.problems...)
 	}
-	if len(f.Services)+len(f.Jobs)+len(f.Secrets) == 0 && !r.failed() {
+	if len(f.Services)+len(f.Jobs)+len(f.Secrets)+len(f.Integrations) == 0 && !r.failed() {
 		r.add(Invalid, "", "the input contains no workloads or secrets")
 	}
 	slices.SortStableFunc(r.problems, func(a, b Problem) int {
@@ -118,6 +120,8 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		f.addJob(r, n)
 	case kind == "WorkerPool":
 		f.addPool(r, n)
+	case header.APIVersion == nativeAPIVersion && integrationIndex(kind) >= 0:
+		f.addIntegration(r, n, integrationKinds[integrationIndex(kind)])
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -128,7 +132,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of %s or Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
+		r.add(Unsupported, "kind", "%s %s is not supported; use a Service, Source, ExternalService, Sink or IdentityBinding of %s, a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret or a ConfigMap",
 			header.APIVersion, kind, nativeAPIVersion)
 	}
 	return append(reports, r)

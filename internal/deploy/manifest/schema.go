@@ -22,6 +22,9 @@ func Schema() ([]byte, error) {
 	}
 	addKind("Job", reflect.TypeFor[jobDocument]())
 	addKind("WorkerPool", reflect.TypeFor[poolDocument]())
+	for _, kind := range integrationKinds {
+		addKind(kind.name, kind.documentType())
+	}
 	root["$schema"], root["$defs"] = "https://json-schema.org/draft/2020-12/schema", definitions
 	root["title"] = "Fairlead manifest"
 	text, err := json.MarshalIndent(root, "", "  ")
@@ -44,6 +47,9 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 	case reflect.Pointer:
 		return typeSchema(t.Elem(), definitions)
 	case reflect.Struct:
+		if t.Name() == "" {
+			return objectSchema(t, definitions)
+		}
 		return define(t.Name(), objectSchema(t, definitions))
 	case reflect.Map:
 		return schema{"type": orNull("object"), "additionalProperties": typeSchema(t.Elem(), definitions)}

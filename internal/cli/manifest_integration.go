@@ -1,0 +1,88 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+const resultUnchanged = "unchanged"
+
+// setIntegration stores or only validates x. It returns created, updated or unchanged.
+func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun bool) (result string, err error) {
+	switch spec := x.Spec.(type) {
+	case *fairleadv1.SourceSpec:
+		result, err = resultOf(inv, cl.SetSource, &fairleadv1.SetSourceRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
+	case *fairleadv1.ExternalServiceSpec:
+		result, err = resultOf(inv, cl.SetServiceSources, &fairleadv1.SetServiceSourcesRequest{Service: x.Name, Sources: spec.GetSources(), DryRun: dryRun})
+	}
+	if err != nil {
+		return "", fmt.Errorf("%s %s: %w", x.Kind, x.Name, err)
+	}
+	return result, nil
+}
+
+func resultOf[Req, Resp any](inv *invocation, call func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (string, error) {
+	resp, err := call(inv.ctx, connect.NewRequest(req))
+	if err != nil {
+		return "", apiError(err)
+	}
+	return any(resp.Msg).(interface{ GetResult() string }).GetResult(), nil
+}
+
+// checkIntegrations has the control plane validate the integrations, and returns those that would
+// change. Their fields are not compared, because some are credentials.
+func (set manifestSet) checkIntegrations(c *invocation, cl *client) (diffs []manifest.Difference, _ error) {
+	sources := map[string]bool{} // those in the file come first
+	for _, x := range set.integrations {
+		sources[x.Name] = sources[x.Name] || x.Kind == "Source"
+		if spec, ok := x.Spec.(*fairleadv1.ExternalServiceSpec); ok {
+			if err := c.checkSourcesExist(cl, spec.GetSources(), sources); err != nil {
+				return nil, fmt.Errorf("%s %s: %w", x.Kind, x.Name, err)
+			}
+		}
+		result, err := c.setIntegration(cl, x, true)
+		if err != nil {
+			return nil, err
+		}
+		if result != resultUnchanged {
+			diffs = append(diffs, manifest.Difference{Service: x.Name, Field: x.Kind, Desired: result})
+		}
+	}
+	return diffs, nil
+}
+
+// checkSourcesExist returns an error if one of the names is neither in inFile nor a stored source.
+func (inv *invocation) checkSourcesExist(cl *client, names []string, inFile map[string]bool) error {
+	resp, err := cl.ListSources(inv.ctx, connect.NewRequest(&fairleadv1.ListSourcesRequest{}))
+	if err != nil {
+		return apiError(err)
+	}
+	stored := map[string]bool{}
+	for _, s := range resp.Msg.GetSources() {
+		stored[s.GetName()] = true
+	}
+	for _, name := range names {
+		if !stored[name] && !inFile[name] {
+			return errcode.New(errcode.Invalid, "add a Source to the file, or run: fairlead source add", "source %q not found", name)
+		}
+	}
+	return nil
+}
+
+func (set manifestSet) applyIntegrations(c *invocation, cl *client) (written bool, _ error) {
+	for _, x := range set.integrations {
+		result, err := c.setIntegration(cl, x, false)
+		if err != nil {
+			return written, err
+		}
+		written = written || result != resultUnchanged
+		fmt.Fprintln(c.env.Stderr, x.Kind, x.Name, result)
+	}
+	return written, nil
+}
