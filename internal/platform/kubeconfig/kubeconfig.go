@@ -2,18 +2,26 @@
 package kubeconfig
 
 import (
+	"log/slog"
+	"sync"
+
 	"cmp"
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/klog/v2"
 	"k8s.io/client-go/tools/clientcmd/api"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
+// silenceKlog stops client-go from writing to standard error. Callers report the errors that it returns.
+var silenceKlog = sync.OnceFunc(func() { klog.SetSlogLogger(slog.New(slog.DiscardHandler)) })
+
 // Load returns the client configuration of a source. It does not contact the cluster.
 func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
+	silenceKlog()
 	overrides := &clientcmd.ConfigOverrides{CurrentContext: spec.GetContext()}
 	switch {
 	case spec.GetKubeconfig() != "" && spec.GetKubeconfigPath() != "":

@@ -1,0 +1,171 @@
+// Package kubernetes discovers the pods behind Kubernetes Services that have the annotation
+// fairlead.dev/service.
+//
+// It lists and watches Services, EndpointSlices and Pods itself. An informer cannot tell whether its
+// cache is current, and cannot be asked for a fresh listing (ADR 0054).
+package kubernetes
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/rest"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/kubeconfig"
+	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+)
+
+const (
+	pingInterval = 3 * time.Second
+	// An attempt to reach a stopped API server costs it nothing, so it is repeated sooner than others.
+	maxReconnectDelay = 2 * time.Second
+	maxRetryDelay     = 15 * time.Second
+)
+
+var errRelist = errors.New("a new listing was requested")
+
+type provider struct {
+	loadConfig func() (*rest.Config, error)
+	namespaces []string
+	log        *slog.Logger
+}
+
+// New returns the provider of one cluster. It validates spec, but does not contact the cluster.
+func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, error) {
+	p := &provider{
+		loadConfig: func() (*rest.Config, error) { return kubeconfig.Load(spec) },
+		namespaces: slices.Compact(slices.Sorted(slices.Values(spec.GetNamespaces()))),
+		log:        log,
+	}
+	for _, namespace := range p.namespaces {
+		if !naming.IsDNSLabel(namespace) {
+			return nil, errcode.New(errcode.Invalid, "list the namespaces with: kubectl get namespaces", "invalid namespace %q", namespace)
+		}
+	}
+	if len(p.namespaces) == 0 {
+		p.namespaces = []string{metav1.NamespaceAll}
+	}
+	cfg, err := p.loadConfig()
+	if err != nil {
+		return nil, err
+	}
+	if _, _, err := newStreams(cfg, p.namespaces); err != nil {
+		return nil, errcode.New(errcode.Invalid, "check it with: kubectl --kubeconfig FILE get services", "invalid kubeconfig: %w", err)
+	}
+	return p, nil
+}
+
+func (p *provider) MaxLag() time.Duration { return pingInterval + requestTimeout }
+
+func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
+	state := newCluster(r)
+	backoff := retry.Backoff{Initial: 200 * time.Millisecond, Max: maxRetryDelay}
+	for {
+		err := p.listAndWatch(ctx, state, r, backoff.Reset)
+		if ctx.Err() != nil {
+			return
+		}
+		if errors.Is(err, errRelist) {
+			continue
+		}
+		delay := backoff.Next()
+		// An expired resource version is routine after an API server's restart.
+		if expired := apierrors.IsResourceExpired(err) || apierrors.IsGone(err); expired && delay < time.Second {
+			p.log.Debug("listing the cluster again", "error", err)
+		} else {
+			r.Fail(classify(err))
+		}
+		if isDialError(err) {
+			delay = min(delay, maxReconnectDelay)
+		}
+		if !retry.Sleep(ctx, retry.EqualJitter(delay)) {
+			return
+		}
+	}
+}
+
+// listAndWatch reports a complete listing, and then changes until something fails. It reads the
+// configuration again, so that replaced credentials take effect. It calls healthy with each heartbeat.
+func (p *provider) listAndWatch(ctx context.Context, state *cluster, r orchestrator.Reporter, healthy func()) error {
+	cfg, err := p.loadConfig()
+	if err != nil {
+		return remote.Errorf(remote.Misconfigured, remedyConfig, "%w", err)
+	}
+	streams, disconnect, err := newStreams(cfg, p.namespaces)
+	if err != nil {
+		return remote.Errorf(remote.Misconfigured, remedyConfig, "%w", err)
+	}
+	defer disconnect()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	// Each stream opens its watch before the listing counts, so that a missing permission to watch does
+	// not alternate between success and failure.
+	listings := make(chan []change, len(streams))
+	changes := make(chan change, 1024)
+	for _, s := range streams {
+		wg.Go(func() { cancel(s.run(ctx, listings, changes)) })
+	}
+	var listing []change
+	for range streams {
+		select {
+		case part := <-listings:
+			listing = append(listing, part...)
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	state.replace(listing)
+
+	pings := make(chan error)
+	wg.Go(func() {
+		for i := 0; retry.Sleep(ctx, pingInterval); i++ {
+			send(ctx, pings, streams[i%len(streams)].ping(ctx))
+		}
+	})
+	for {
+		select {
+		case apply := <-changes:
+			apply(state)
+			for range len(changes) {
+				(<-changes)(state)
+			}
+			state.flush()
+		case err := <-pings:
+			switch {
+			case ctx.Err() != nil:
+			case err == nil:
+				r.Heartbeat()
+				healthy()
+			case apierrors.IsTooManyRequests(err):
+				r.Fail(classify(err)) // the watches still work, and a listing would add load
+			default:
+				return err
+			}
+		case <-r.RelistRequested():
+			return errRelist
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func send[T any](ctx context.Context, ch chan<- T, value T) {
+	select {
+	case ch <- value:
+	case <-ctx.Done():
+	}
+}
