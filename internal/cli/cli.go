@@ -86,6 +86,7 @@ type commands struct {
 	Clients   clientsCmd   `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
 	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
 	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
+	Sink      sinkCmd      `cmd:"" group:"Manage" help:"Keep load balancers and DNS records in step with a service."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
@@ -304,7 +305,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "sink": "sink list", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

@@ -45,16 +45,21 @@ func (cmd *sourceAddKubernetesCmd) Run(c *invocation, cl *client) (err error) {
 	return c.addSource(cl, cmd.Name, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Kubernetes{Kubernetes: spec}})
 }
 
+// awsFlags select an AWS region and account.
+type awsFlags struct {
+	Region   string `name:"region" placeholder:"REGION" help:"AWS region. Default: the control plane's."`
+	RoleARN  string `name:"role-arn" placeholder:"ARN" help:"IAM role to assume."`
+	Endpoint string `name:"endpoint" placeholder:"URL" help:"URL that replaces those of the AWS APIs."`
+}
+
 // awsSourceFlags are the flags common to AWS sources.
 type awsSourceFlags struct {
-	Region   string        `name:"region" placeholder:"REGION" help:"AWS region. Default: the control plane's."`
-	RoleARN  string        `name:"role-arn" placeholder:"ARN" help:"IAM role to assume."`
-	Endpoint string        `name:"endpoint" placeholder:"URL" help:"URL that replaces those of the AWS APIs."`
+	awsFlags
 	QueueURL string        `name:"queue-url" placeholder:"URL" help:"SQS queue that receives events. Without it, changes are found by the next listing."`
 	Interval time.Duration `name:"interval" placeholder:"DURATION" help:"Time between full listings."`
 }
 
-func (f awsSourceFlags) access() *fairleadv1.AWSAccess {
+func (f awsFlags) access() *fairleadv1.AWSAccess {
 	return &fairleadv1.AWSAccess{Region: f.Region, RoleArn: f.RoleARN, Endpoint: f.Endpoint}
 }
 
@@ -162,12 +167,17 @@ func (p *printer) printSources(sources ...*fairleadv1.Source) {
 	}
 	p.printTable("NAME TYPE STATE LAG SERVICES INSTANCES PROBLEMS", rows)
 	for _, s := range sources {
-		for _, problem := range s.GetProblems() {
-			p.line("")
-			p.line("%s: %s: %s", strings.TrimSuffix(s.GetName()+": "+problem.GetSubject(), ": "), problem.GetReason(), sanitize(problem.GetMessage()))
-			if problem.GetRemedy() != "" {
-				p.line("  remedy: %s", sanitize(problem.GetRemedy()))
-			}
+		p.printProblems(s.GetName(), s.GetProblems())
+	}
+}
+
+// printProblems prints the problems of the named source or sink.
+func (p *printer) printProblems(name string, problems []*fairleadv1.IntegrationProblem) {
+	for _, problem := range problems {
+		p.line("")
+		p.line("%s: %s: %s", strings.TrimSuffix(name+": "+problem.GetSubject(), ": "), problem.GetReason(), sanitize(problem.GetMessage()))
+		if problem.GetRemedy() != "" {
+			p.line("  remedy: %s", sanitize(problem.GetRemedy()))
 		}
 	}
 }

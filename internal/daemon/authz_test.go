@@ -38,6 +38,7 @@ var rpcAccess = []struct {
 		Expose Unexpose ListExposures
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
+		SetSink DeleteSink ListSinks
 		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill

@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
@@ -57,6 +58,7 @@ type controlRole struct {
 	discovery   *engine.Engine
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
+	sinks       *sinks.Manager
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner

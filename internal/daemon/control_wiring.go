@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/sink"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
@@ -46,6 +47,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 	"github.com/fairlead-platform/fairlead/internal/server/status"
 	"github.com/fairlead-platform/fairlead/view"
@@ -95,7 +97,11 @@ func (c *controlRole) wireComponents() {
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
-	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector())
+	c.sinks = sinks.New(sinks.Config{
+		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
+		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
+	})
+	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector(), c.sinks.Collector())
 	leases := lease.New(lease.Config{
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
@@ -142,9 +148,10 @@ func (c *controlRole) wireComponents() {
 	c.api = api.New(api.Config{
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources},
+		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		Sources:       c.sources,
+		Sinks:         c.sinks,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
@@ -234,8 +241,8 @@ type subscriberStatus struct {
 	*acks.Tracker
 }
 
-// runDiscovery runs the discovery engine for one leadership term. It also saves subscriber counts, so
-// that the next leader knows how many clients to expect.
+// runDiscovery runs the discovery engine and the sinks for one leadership term. It also saves subscriber
+// counts, so that the next leader knows how many clients to expect.
 func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	known := population.Load(ctx, c.store, c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
@@ -246,6 +253,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
+	waitForSinks := c.sinks.Start(ctx, term)
+	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())
 }
 

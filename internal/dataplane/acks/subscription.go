@@ -15,6 +15,8 @@ const (
 	// RoleGateway sends requests only where route tables and hosts allow, so stopping an instance does
 	// not wait for it to acknowledge a view.
 	RoleGateway = "gateway"
+	// RoleSink runs on the leader, so no leader waits for it to reconnect.
+	RoleSink = "sink"
 )
 
 // Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
@@ -34,6 +36,9 @@ func (s *Subscriber) Identity() string { return s.Role + "/" + s.Name }
 
 // IsRelay reports whether the subscriber serves views to others.
 func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
+
+// hasSession reports whether planned stops wait for the subscriber after it disconnects.
+func (s *Subscriber) hasSession() bool { return s.Role != RoleGateway && s.Role != RoleSink }
 
 // Subscription tracks the view version that one subscriber has acknowledged for one service. Pass a
 // zero value to [Tracker.Join]. It must not be copied or used concurrently.
@@ -73,7 +78,7 @@ func (t *Tracker) Join(subscription *Subscription, subscriber *Subscriber, servi
 	}
 	svc.subscriberCount++
 	t.joined.Store(true)
-	if !t.cfg.Relay && subscriber.Role != RoleGateway {
+	if !t.cfg.Relay && subscriber.hasSession() {
 		if lastMeasured, wasAwaited := t.ensureSessionsLocked(service).connect(subscriber.Session, !cachedVersion.IsZero(), t.Now()); wasAwaited {
 			subscription.lastMeasured = lastMeasured
 		}
@@ -88,12 +93,28 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	if svc := s.service; svc != nil {
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		if n := slo.VersionKeyOf(v); s.relay == nil && s.lastMeasured.Before(n) {
-			svc.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now())
-			s.lastMeasured = n
-		}
+		t.recordLatencyLocked(s, v)
 	}
 	s.applied = v
+}
+
+// RecordLatency counts view version v as propagated to a subscriber that cannot acknowledge it yet,
+// because traffic under earlier views is still draining.
+func (t *Tracker) RecordLatency(s *Subscription, v view.Version) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if svc := s.service; svc != nil {
+		svc.mu.Lock()
+		defer svc.mu.Unlock()
+		t.recordLatencyLocked(s, v)
+	}
+}
+
+func (t *Tracker) recordLatencyLocked(s *Subscription, v view.Version) {
+	if n := slo.VersionKeyOf(v); s.relay == nil && s.lastMeasured.Before(n) {
+		s.service.ackLatency.Acknowledge(s.lastMeasured, n, 1, t.Now())
+		s.lastMeasured = n
+	}
 }
 
 // Leave ends a subscription. The tracker then waits for the subscriber to reconnect if
@@ -128,7 +149,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 // It reports whether the tracker now waits for the subscriber to reconnect.
 func (t *Tracker) disconnectLocked(s *Subscription, connectionLost bool) bool {
 	switch sub, svc := s.sub, s.service; {
-	case sub.Role == RoleGateway:
+	case !sub.hasSession():
 	case !t.cfg.Relay:
 		var a *disconnection
 		if connectionLost {

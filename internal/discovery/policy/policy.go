@@ -92,7 +92,9 @@ const (
 )
 
 // CallerRoles returns the roles that are valid in AllowedCallers.
-func CallerRoles() []string { return []string{"service", "caller", "gateway", "agent", "relay"} }
+func CallerRoles() []string {
+	return []string{"service", "caller", "gateway", "agent", "relay", "sink"}
+}
 
 // Validate returns an error that lists every invalid field.
 func (p Policy) Validate() error {

@@ -8,6 +8,9 @@ import (
 	"strings"
 )
 
+// RoleSink is the role under which a policy allows a sink. No certificate has it.
+const RoleSink = "sink"
+
 // Caller identifies the origin of a request, by its certificate or by the agent socket it used.
 type Caller struct {
 	Role, Name string

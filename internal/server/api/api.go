@@ -37,6 +37,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -93,6 +94,7 @@ type Config struct {
 	Diagnostics Diagnostics
 	Registry    Registry
 	Sources     *orchestrator.Manager
+	Sinks       *sinks.Manager
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
 	// API is unreachable from other machines.
 	AllowLoopback bool
@@ -180,6 +182,7 @@ type API struct {
 	queues    *queueAPI
 	exposures *exposureAPI
 	sources   *sourceAPI
+	sinks     *sinkAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -221,10 +224,11 @@ func New(c Config) *API {
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	a.sources = &sourceAPI{c.Sources}
+	a.sinks = &sinkAPI{c.Sinks}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, access: access,
+		views: c.Views, health: health, access: access, sinks: c.Sinks,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -262,6 +266,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
+	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))

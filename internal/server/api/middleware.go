@@ -53,7 +53,7 @@ func methodPaths() map[string]bool {
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_discovery_proto,
-		fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_source_proto,
+		fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_source_proto, fairleadv1.File_fairlead_v1_sink_proto,
 		fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
 		fairleadv1.File_fairlead_v1_identity_proto, fairleadv1.File_fairlead_v1_job_proto,
 	} {

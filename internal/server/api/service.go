@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
 // serviceAPI serves the RPCs that deploy, change and inspect services.
@@ -47,6 +48,7 @@ type serviceAPI struct {
 	views     Views
 	health    *healthReader
 	access    *accessReader
+	sinks     *sinks.Manager
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.

@@ -48,6 +48,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
+	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	for _, section := range r.Sections {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
 	}
@@ -74,6 +75,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
 	}
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
+	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	return out, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
@@ -24,6 +25,7 @@ type Reader struct {
 	Store         store.Store
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
+	Sinks         *sinks.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	GatewayStates func() []routing.GatewayState
@@ -31,13 +33,14 @@ type Reader struct {
 
 // ServiceAlerts returns a service's deployment and discovery alerts.
 func (r Reader) ServiceAlerts(name string) []alert.Alert {
-	return slices.Concat(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name), r.Sources.ServiceAlerts(name))
+	return slices.Concat(r.Controller.ServiceAlerts(name), r.Discovery.ServiceAlerts(name), r.Sources.ServiceAlerts(name), []alert.Alert(r.Sinks.ServiceAlerts(name)))
 }
 
 // Alerts returns the alerts that concern the whole cluster or this replica.
 func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
+	out = append(out, r.Sinks.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)

@@ -106,6 +106,7 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 	mux.HandleFunc("GET /v1/resolve/{service}", a.getResolve)
 	mux.HandleFunc("GET /v1/pick/{service}", a.getPick)
 	mux.HandleFunc("POST /v1/outcomes", a.postOutcomes)
+	mux.HandleFunc("GET /v1/prometheus/{service}", a.getPrometheusTargets)
 	mux.HandleFunc("GET /v1/status", a.getStatus)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		workload, err := authenticate(r)

@@ -112,6 +112,13 @@ func (o Owner) ParseName(name string) (netip.AddrPort, bool) {
 	return a, err == nil && o.EntryName(a) == name
 }
 
+// Ledger durably records the addresses that a sink owns in a destination whose entries have no names.
+// A driver saves an address before it creates the entry, so that a crash cannot orphan the entry.
+type Ledger interface {
+	Load(ctx context.Context) ([]netip.AddrPort, error)
+	Save(ctx context.Context, addresses []netip.AddrPort) error
+}
+
 // Operations tracks the writes that a destination has accepted but not finished. The zero value is
 // ready to use.
 type Operations struct {
@@ -123,19 +130,25 @@ type operation struct {
 	entry Entry
 }
 
-// Start records that entries are in the given state until the operation with this ID finishes.
-func (o *Operations) Start(id string, state EntryState, entries ...Entry) {
+// StartPut records that e is being written by the operation with this ID.
+func (o *Operations) StartPut(id string, e Entry) {
+	if e.Drifted = false; e.State != Active { // an update does not interrupt traffic
+		e.State = Pending
+	}
+	o.start(id, e)
+}
+
+// StartRemove records that e is being removed by the operation with this ID.
+func (o *Operations) StartRemove(id string, e Entry) {
+	e.State = Draining
+	o.start(id, e)
+}
+
+func (o *Operations) start(id string, e Entry) {
 	if o.byAddress == nil {
 		o.byAddress = map[netip.AddrPort]operation{}
 	}
-	for _, e := range entries {
-		if state == Pending && e.State == Active {
-			e.Drifted = false // an update does not interrupt traffic
-		} else {
-			e.State, e.Drifted = state, false
-		}
-		o.byAddress[e.Address] = operation{id, e}
-	}
+	o.byAddress[e.Address] = operation{id, e}
 }
 
 // Unfinished returns the entries whose operations are in progress. It calls finished once for each

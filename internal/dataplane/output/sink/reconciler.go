@@ -53,6 +53,10 @@ const (
 	Removing
 )
 
+func (s State) String() string {
+	return [...]string{"", "synced", "syncing", "waiting", "failing", "removing"}[s]
+}
+
 // Status is a snapshot of a Reconciler.
 type Status struct {
 	State State

@@ -59,7 +59,7 @@ const (
 
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
-	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.JobAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", "fairlead.v1.SourceAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
+	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.JobAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", "fairlead.v1.SourceAPIService/*", "fairlead.v1.SinkAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
 	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin}},
