@@ -59,7 +59,7 @@ func Start(t testing.TB) *Moto {
 			r.SetURL(backend)
 			r.Out.Host = r.In.Host // the signature covers it
 		},
-		ModifyResponse: convertXMLError,
+		ModifyResponse: correctResponse,
 		ErrorHandler:   func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) },
 	})
 	server := httptest.NewServer(m.Proxy)
@@ -247,11 +247,12 @@ func (m *Moto) JSON(t testing.TB, action string, in, out any) {
 	}
 }
 
-// CreateQueue creates an SQS queue and returns its URL.
+// CreateQueue creates an SQS queue and returns its URL. Its visibility timeout is short, because moto
+// also delivers messages to long polls that their clients have abandoned.
 func (m *Moto) CreateQueue(t testing.TB, name string) string {
 	t.Helper()
 	var out struct{ QueueURL string }
-	m.JSON(t, "sqs:CreateQueue", map[string]string{"QueueName": name}, &out)
+	m.JSON(t, "sqs:CreateQueue", map[string]any{"QueueName": name, "Attributes": map[string]string{"VisibilityTimeout": "2"}}, &out)
 	return out.QueueURL
 }
 
@@ -293,20 +294,25 @@ func send(t testing.TB, what string, req *http.Request) []byte {
 	return body
 }
 
-// convertXMLError corrects moto's authentication errors, which are XML in one format for every
-// protocol, so that clients can decode them.
-func convertXMLError(resp *http.Response) error {
-	if resp.StatusCode != http.StatusUnauthorized && resp.StatusCode != http.StatusForbidden || signingService(resp.Request) == "s3" {
+var numericSize = regexp.MustCompile(`("(?:cpu|memory)": ?)(\d+)`)
+
+// correctResponse rewrites the responses of moto that the SDK cannot decode.
+func correctResponse(resp *http.Response) error {
+	if signingService(resp.Request) == "s3" {
 		return nil
 	}
 	body, err := io.ReadAll(resp.Body)
 	resp.Body.Close()
-	if code := XML(body).Get("Code"); code != "" {
+	switch code := XML(body).Get("Code"); {
+	case code != "" && (resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden):
+		// Authentication errors are XML in one format, whatever the protocol.
 		w := httptest.NewRecorder()
 		writeError(w, resp.Request, resp.StatusCode, code, XML(body).Get("Message"))
 		resp.Header, body = w.Header(), w.Body.Bytes()
-		resp.Header.Set("Content-Length", fmt.Sprint(len(body)))
+	case operation(resp.Request, nil) == "DescribeTasks":
+		body = numericSize.ReplaceAll(body, []byte(`$1"$2"`))
 	}
+	resp.Header.Set("Content-Length", fmt.Sprint(len(body)))
 	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	return err
 }

@@ -17,7 +17,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
 	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
 const (
@@ -100,12 +99,7 @@ func (c *client) convert(ctx context.Context, described []types.Task) ([]task, e
 			continue
 		}
 		def, err := c.definition(ctx, aws.ToString(t.TaskDefinitionArn))
-		if _, rejected := errors.AsType[*types.ClientException](err); rejected {
-			// This concerns one definition, and must not stop the discovery of other tasks.
-			tasks[i].instance.Revision = path.Base(aws.ToString(t.TaskDefinitionArn))
-			tasks[i].problem = &remote.Error{Reason: remote.NotFound, Remedy: "replace the tasks that use this task definition", Err: err}
-			continue
-		} else if err != nil {
+		if err != nil {
 			return nil, err
 		}
 		definitions[i], tasks[i].service = def, def.tagsWith(t.Tags)[awspoll.ServiceTag]
