@@ -15,9 +15,9 @@ import (
 const AgentSocket = "agent.sock"
 
 type agentCmd struct {
-	Name      string            `name:"name" help:"Name of the agent. Default: the name in its certificate."`
+	Name      string            `name:"name" help:"Name of the agent. Default: the name in its certificate, or with --attest the pod name or AWS session name."`
 	Control   []string          `name:"control" aliases:"servers" env:"FAIRLEAD_SERVERS" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of control-plane replicas or relays. Default: ${default}."`
-	Identity  string            `name:"identity" env:"FAIRLEAD_IDENTITY" placeholder:"DIR" help:"Identity directory created by 'fairlead identity caller'. An alternative to --token."`
+	Identity  string            `name:"identity" env:"FAIRLEAD_IDENTITY" placeholder:"DIR" help:"Identity directory created by 'fairlead identity caller'. It takes precedence over --token and --attest."`
 	Token     string            `name:"token" env:"FAIRLEAD_TOKEN" help:"Join token from 'fairlead token create --role agent'. Needed only on first start."`
 	TokenFile string            `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`
 	Socket    string            `name:"socket" placeholder:"PATH" help:"Unix socket to listen on. Clients are identified by their user ID. Default: agent.sock in the data directory."`
@@ -26,6 +26,7 @@ type agentCmd struct {
 	Tokens    string            `name:"tokens" placeholder:"FILE" help:"File of 'WORKLOAD TOKEN' lines that authenticate clients of --listen."`
 	Zone      string            `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the agent. Endpoints in the same zone are preferred."`
 	Ops       string            `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7706" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	attestFlags
 	outputFlags
 	logFlags
 }
@@ -35,8 +36,15 @@ func (cmd *agentCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	join := options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile}
+	if cmd.Attest != "" && cmd.Identity == "" {
+		join, err = cmd.joinOptions(c.ctx, joinFlags{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile})
+		if err != nil {
+			return err
+		}
+	}
 	return wrapUnavailable(c.env.Roles.Agent(c.ctx, options.Agent{
-		Process: c.processOptions(cmd.logFlags), Join: options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
+		Process: c.processOptions(cmd.logFlags), Join: join,
 		IdentityDir: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, AccessTokensFile: cmd.Tokens, Outputs: options.Outputs(cmd.outputFlags),
 	}))

@@ -42,6 +42,7 @@ type client struct {
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
+	bindings fairleadv1connect.BindingAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
 	close    func()
 }
@@ -118,6 +119,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
+		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),

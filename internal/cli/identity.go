@@ -24,11 +24,15 @@ import (
 )
 
 type identityCmd struct {
-	Caller identityCallerCmd `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
-	Renew  identityRenewCmd  `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
-	Show   identityShowCmd   `cmd:"" help:"Show an identity's name, expiry and revocation status."`
-	List   identityListCmd   `cmd:"" help:"List issued and revoked identities."`
-	Revoke identityRevokeCmd `cmd:"" help:"Permanently revoke an identity throughout the cluster."`
+	Caller   identityCallerCmd   `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
+	Bind     identityBindCmd     `cmd:"" help:"Give an identity to a Kubernetes service account or an IAM role."`
+	Unbind   identityUnbindCmd   `cmd:"" help:"Delete a binding and revoke the certificates issued under it."`
+	Bindings identityBindingsCmd `cmd:"" help:"List bindings."`
+	Attest   identityAttestCmd   `cmd:"" help:"Obtain the identity that is bound to this pod, task or virtual machine."`
+	Renew    identityRenewCmd    `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
+	Show     identityShowCmd     `cmd:"" help:"Show an identity's name, expiry and revocation status."`
+	List     identityListCmd     `cmd:"" help:"List issued and revoked identities."`
+	Revoke   identityRevokeCmd   `cmd:"" help:"Permanently revoke an identity throughout the cluster."`
 }
 
 type identityCallerCmd struct {
@@ -168,7 +172,7 @@ func (p *printer) printIdentity(creds *credential.Dir, dir string, revoked *bool
 		return nil // it cannot be renewed
 	}
 	if creds.Managed() {
-		p.line("renewal  automatic, by the host that manages this directory")
+		p.line("renewal  automatic, by the host or the `fairlead identity attest --watch` that manages this directory")
 	} else {
 		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s", creds.RenewAt().Local().Format("2006-01-02"), dir)
 	}
@@ -187,7 +191,7 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if creds.Managed() {
-		return errcode.New(errcode.Invalid, "", "cannot renew %s: it is managed by a host, which renews it automatically", cmd.Dir)
+		return errcode.New(errcode.Invalid, "", "cannot renew %s: it is managed by a host or by `fairlead identity attest`", cmd.Dir)
 	}
 	if cmd.IfDue && time.Now().Before(creds.RenewAt()) {
 		revoked, detail := c.checkRevoked(creds)

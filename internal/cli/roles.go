@@ -149,7 +149,7 @@ func (cmd *controlCmd) Run(c *invocation) error {
 }
 
 type joinFlags struct {
-	Name      string   `name:"name" required:"" help:"Name that identifies this process in the cluster."`
+	Name      string   `name:"name" help:"Name that identifies this process in the cluster. Required, except with --attest, where it defaults to the pod name or AWS session name."`
 	Control   []string `name:"control" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
 	Token     string   `name:"token" env:"FAIRLEAD_TOKEN" help:"Join token. Needed only on first start."`
 	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`
@@ -157,6 +157,7 @@ type joinFlags struct {
 
 type gatewayCmd struct {
 	joinFlags
+	attestFlags
 	listenerFlags
 	proxyFlags
 	Listen     string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
@@ -168,9 +169,13 @@ type gatewayCmd struct {
 }
 
 func (cmd *gatewayCmd) Run(c *invocation) error {
+	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
+	if err != nil {
+		return err
+	}
 	return c.env.Roles.Gateway(c.ctx, options.Gateway{
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
+		Process:   c.processOptions(cmd.logFlags), Join: join, Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	})
 }
 
@@ -187,26 +192,36 @@ type hostCmd struct {
 }
 
 func (cmd *hostCmd) Run(c *invocation) error {
+	join, err := attestFlags{}.joinOptions(c.ctx, cmd.joinFlags) // hosts cannot attest
+	if err != nil {
+		return err
+	}
 	return c.env.Roles.Host(c.ctx, options.Host{
 		Instances: cmd.instanceOptions(os.Geteuid() == 0),
-		Process:   c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
+		Process:   c.processOptions(cmd.logFlags), Join: join, Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances,
 		DrainTimeout: cmd.DrainTimeout, InsecureRegistries: cmd.InsecureRegistry,
 	})
 }
 
 type proberCmd struct {
 	joinFlags
+	attestFlags
 	Zone string `name:"zone" default:"default" help:"Zone whose instances this prober checks."`
 	Ops  string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7705" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	logFlags
 }
 
 func (cmd *proberCmd) Run(c *invocation) error {
-	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Ops: cmd.Ops})
+	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
+	if err != nil {
+		return err
+	}
+	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: join, Zone: cmd.Zone, Ops: cmd.Ops})
 }
 
 type relayCmd struct {
 	joinFlags
+	attestFlags
 	outputFlags
 	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for clients, which fetch endpoints and report request results. Default: ${default}."`
 	Advertise string        `name:"advertise" placeholder:"ADDR" help:"Address to advertise to clients. Default: the listen address."`
@@ -216,8 +231,12 @@ type relayCmd struct {
 }
 
 func (cmd *relayCmd) Run(c *invocation) error {
+	join, err := cmd.joinOptions(c.ctx, cmd.joinFlags)
+	if err != nil {
+		return err
+	}
 	return c.env.Roles.Relay(c.ctx, options.Relay{
-		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
+		Process: c.processOptions(cmd.logFlags), Join: join, Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
 		Outputs: options.Outputs(cmd.outputFlags),
 	})
 }

@@ -23,8 +23,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
@@ -190,7 +192,14 @@ func releaseStartupMemory() { debug.FreeOSMemory() }
 
 // joinConfig returns the join settings of a role that runs in its own process.
 func joinConfig(role identity.Role, j options.Join) enroll.Config {
-	return enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
+	cfg := enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
+	if a := j.Attest; a.Method != "" {
+		proof := attest.Config{Method: a.Method, TokenFile: a.TokenFile, CABundle: a.CABundle, Servers: j.Control}
+		cfg.Attest = func(hostName string) credential.SignFunc {
+			return proof.Signer(attest.Request{Role: role, Name: j.Name, HostName: hostName})
+		}
+	}
+	return cfg
 }
 
 func (p *process) roleDir(role identity.Role, name string) string {

@@ -109,6 +109,14 @@ type Join struct {
 	Control   []string // addresses of the control-plane replicas
 	Token     string   // single-use join token
 	TokenFile string   // file that holds the token; reread on each attempt
+	Attest    Attest
+}
+
+// Attest selects joining through a binding instead of with a token.
+type Attest struct {
+	Method    string // "kubernetes:SOURCE" or "aws"; empty selects a join token
+	TokenFile string // the service-account token
+	CABundle  string // file with the control plane's CA certificate
 }
 
 // Gateway configures `fairlead gateway`.

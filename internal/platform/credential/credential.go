@@ -33,6 +33,9 @@ type Credential struct {
 // ID returns the SPIFFE ID, such as spiffe://fairlead/caller/batch.
 func (c *Credential) ID() string { return c.Leaf.URIs[0].String() }
 
+// Current returns c, which makes it a [Source].
+func (c *Credential) Current() (*Credential, error) { return c, nil }
+
 // RenewAt returns the time at which one third of the certificate's lifetime has passed.
 func (c *Credential) RenewAt() time.Time {
 	return c.Leaf.NotBefore.Add(c.Leaf.NotAfter.Sub(c.Leaf.NotBefore) / 3)

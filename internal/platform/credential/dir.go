@@ -137,7 +137,7 @@ func (d *Dir) NotAfter() time.Time {
 // RenewAt returns the time at which renewal is due.
 func (d *Dir) RenewAt() time.Time { return credentialField(d, (*Credential).RenewAt) }
 
-// Managed reports whether a Fairlead host renews the credential, so that this process need not.
+// Managed reports whether another process, such as a host, renews the credential.
 func (d *Dir) Managed() bool {
 	_, err := os.Stat(filepath.Join(d.dir, FileManaged))
 	return err == nil
@@ -153,7 +153,7 @@ func (d *Dir) TLS(roles ...string) *tls.Config {
 }
 
 // Run calls sign to renew the credential whenever it is due, until ctx is done. It skips renewal
-// while a Fairlead host manages the credential. onError, if not nil, receives each failure.
+// while another process manages the credential. onError, if not nil, receives each failure.
 func (d *Dir) Run(ctx context.Context, sign SignFunc, onError func(error)) {
 	Renewer{Paused: d.Managed, OnError: onError}.RunWhenIssued(ctx, d, sign)
 }

@@ -15,7 +15,7 @@ const (
 	FileKey     = "key.pem"    // unchanged by renewal
 	FileCert    = "cert.pem"   // the leaf certificate, followed by any intermediates
 	FileBundle  = "bundle.pem" // trusted certificate authorities
-	FileManaged = "managed"    // present if a host renews the credential for its instances
+	FileManaged = "managed"    // present if a host or `fairlead identity attest` renews the credential
 )
 
 // defaultFileNames applies to the credentials of applications: the caller and service roles.
@@ -33,7 +33,7 @@ type FileNames struct {
 type Files struct {
 	Key, Cert, Bundle []byte
 	Owner             *Owner // who will own the written files; nil means the current user
-	Managed           bool   // also write the marker file that says a host renews the credential
+	Managed           bool   // also write the marker file that says another process renews the credential
 }
 
 // Owner identifies a local user.
@@ -89,7 +89,7 @@ func (n FileNames) Write(dir string, f Files) error {
 	if err != nil {
 		return fmt.Errorf("cannot write the identity to %s: %w", dir, err)
 	}
-	contents := [][]byte{[]byte("renewed by the host\n"), f.Key, f.Bundle, f.Cert}
+	contents := [][]byte{[]byte("renewed by the process that wrote it\n"), f.Key, f.Bundle, f.Cert}
 	for i, name := range []string{FileManaged, n.Key, n.Bundle, n.Cert} {
 		if name == "" || name == FileManaged && !f.Managed {
 			continue
@@ -109,6 +109,9 @@ func (n FileNames) Write(dir string, f Files) error {
 
 // Write validates the credential and stores it in dir under the default file names.
 func (f Files) Write(dir string) error { return defaultFileNames.Write(dir, f) }
+
+// Parse validates the credential.
+func (f Files) Parse() (*Credential, error) { return defaultFileNames.Parse(f) }
 
 // Load reads and validates the credential of a caller or service.
 func Load(dir string) (Files, error) {

@@ -19,10 +19,15 @@ const (
 	recheckInterval = time.Hour
 )
 
-// Store holds a renewable credential.
-type Store interface {
+// Source provides a credential.
+type Source interface {
 	// Current returns the last credential that loaded successfully. It may have expired.
 	Current() (*Credential, error)
+}
+
+// Store holds a renewable credential.
+type Store interface {
+	Source
 	// Install validates and persists a new certificate for the store's key.
 	Install(certPEM, bundlePEM []byte) error
 }

@@ -22,7 +22,7 @@ var (
 
 // ClientTLS returns a configuration that accepts servers with one of the roles. It presents the
 // store's current certificate even after expiry, so that the certificate can still be renewed.
-func ClientTLS(s Store, now func() time.Time, roles ...string) *tls.Config {
+func ClientTLS(s Source, now func() time.Time, roles ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		Time:               now,

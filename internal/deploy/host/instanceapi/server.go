@@ -13,10 +13,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -42,11 +40,7 @@ type Instances interface {
 }
 
 const (
-	stateFileName = "self-report.json" // stores the port and the token signing key
-	apiPath       = "/v1/self"
-	maxBodySize   = 64 << 10
-	// maxDiscardSize limits how many bytes of an oversized body are read before responding.
-	maxDiscardSize = 16 << 20
+	stateFileName  = "self-report.json" // stores the port and the token signing key
 	requestTimeout = 10 * time.Second
 	idleTimeout    = time.Hour // a worker may keep its connection while it runs a task
 )
@@ -144,7 +138,7 @@ func (sv *Server) SetEnv(env map[string]string, id, queue string) {
 		return
 	}
 	base := "http://" + sv.ln.Addr().String()
-	env[EnvURL], env[EnvToken], env[queueproxy.EnvQueuesURL] = base+apiPath, sv.Token(id), base+queueproxy.Path
+	env[EnvURL], env[EnvToken], env[queueproxy.EnvQueuesURL] = base+fleet.SelfReportPath, sv.Token(id), base+queueproxy.Path
 	if queue != "" {
 		env[queueproxy.EnvQueue], env[queueproxy.EnvQueueURL] = queue, base+queueproxy.Path+"/"+queue
 	}
@@ -170,8 +164,8 @@ func (sv *Server) Serve(ctx context.Context) {
 		return
 	}
 	mux := http.NewServeMux()
-	mux.Handle("PUT "+apiPath, http.TimeoutHandler(http.HandlerFunc(sv.handlePut), requestTimeout, ""))
-	mux.Handle("GET "+apiPath, http.TimeoutHandler(http.HandlerFunc(sv.handleGet), requestTimeout, ""))
+	mux.Handle("PUT "+fleet.SelfReportPath, http.TimeoutHandler(http.HandlerFunc(sv.handlePut), requestTimeout, ""))
+	mux.Handle("GET "+fleet.SelfReportPath, http.TimeoutHandler(http.HandlerFunc(sv.handleGet), requestTimeout, ""))
 	mux.HandleFunc(queueproxy.Path+"/", func(rw http.ResponseWriter, r *http.Request) { sv.queues.Serve(rw, r, sv.caller(r)) })
 	srv := &http.Server{
 		Handler: mux, ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, IdleTimeout: idleTimeout, MaxHeaderBytes: 16 << 10,
@@ -184,60 +178,17 @@ func (sv *Server) Serve(ctx context.Context) {
 	}
 }
 
-// reportJSON is the wire form of a self-report.
-type reportJSON struct {
-	// Instance is optional, because the token identifies the instance.
-	Instance     string                    `json:"instance,omitempty"`
-	Ready        *bool                     `json:"ready,omitempty"` // defaults to true
-	Draining     bool                      `json:"draining"`
-	Dependencies map[string]dependencyJSON `json:"dependencies,omitempty"` // keyed by name
-}
-
-type dependencyJSON struct {
-	DegradedFraction float64 `json:"degraded"` // from 0 (healthy) to 1
-	Detail           string  `json:"detail,omitempty"`
-}
-
-// toSelfReport converts and validates the report.
-func (r reportJSON) toSelfReport() (fleet.SelfReport, error) {
-	w := fleet.SelfReport{Unready: r.Ready != nil && !*r.Ready, Draining: r.Draining}
-	for _, name := range slices.Sorted(maps.Keys(r.Dependencies)) {
-		degraded, err := fleet.Thousandths(r.Dependencies[name].DegradedFraction)
-		if err != nil {
-			return w, fmt.Errorf("dependency %q: %w", name, err)
-		}
-		w.Dependencies = append(w.Dependencies, fleet.DependencyReport{Name: name, Degraded: degraded, Detail: r.Dependencies[name].Detail})
-	}
-	return w, w.Validate()
-}
-
 // handlePut replaces the calling instance's self-report.
 func (sv *Server) handlePut(rw http.ResponseWriter, r *http.Request) {
 	id, ok := sv.authenticate(rw, r)
 	if !ok {
 		return
 	}
-	var s reportJSON
-	body := &io.LimitedReader{R: r.Body, N: maxBodySize}
-	dec := json.NewDecoder(body)
-	dec.DisallowUnknownFields()
-	err := dec.Decode(&s)
-	switch {
-	case body.N == 0:
-		err = fmt.Errorf("request body exceeds %d KiB", maxBodySize>>10)
-		// Drain the body, or a client that is still writing gets a reset instead of the error.
-		_, _ = io.CopyN(io.Discard, r.Body, maxDiscardSize)
-	case err == nil && dec.More():
-		err = errors.New("request body contains more than one JSON value")
-	}
-	report := fleet.SelfReport{}
-	if err == nil {
-		report, err = s.toSelfReport()
-	}
+	report, instance, err := fleet.ReadSelfReport(r.Body)
 	switch {
 	case err != nil:
 		sv.reject(rw, reasonOutOfRange, http.StatusBadRequest, "invalid self-report: "+err.Error())
-	case s.Instance != "" && s.Instance != id:
+	case instance != "" && instance != id:
 		sv.reject(rw, reasonWrongInstance, http.StatusForbidden, fmt.Sprintf("instance %s cannot report on another instance", id))
 	case !sv.instances.SetSelfReport(id, report):
 		sv.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "the token's instance is not running on this host")
@@ -252,13 +203,8 @@ func (sv *Server) handleGet(rw http.ResponseWriter, r *http.Request) {
 	if !ok {
 		return
 	}
-	report := sv.instances.SelfReport(id)
-	s := reportJSON{Instance: id, Ready: new(!report.Unready), Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
-	for _, d := range report.Dependencies {
-		s.Dependencies[d.Name] = dependencyJSON{DegradedFraction: float64(d.Degraded) / 1000, Detail: d.Detail}
-	}
 	rw.Header().Set("Content-Type", "application/json")
-	if err := json.NewEncoder(rw).Encode(s); err != nil {
+	if err := json.NewEncoder(rw).Encode(sv.instances.SelfReport(id).Document(id)); err != nil {
 		sv.log.Debug("cannot write a self-report response", "instance", id, "error", err)
 	}
 }

@@ -1,5 +1,5 @@
 // Package enroll maintains the identity of a gateway, host, relay, prober or agent. It joins the
-// control plane with a token, renews the certificate, and joins again if the CA is replaced.
+// control plane with a token or by attestation, renews the certificate, and joins again if the CA is replaced.
 package enroll
 
 import (
@@ -28,6 +28,8 @@ import (
 const (
 	retryInterval = time.Second
 	dialTimeout   = 5 * time.Second
+	// maxAttestInterval is the longest delay between attempts to attest.
+	maxAttestInterval = 10 * time.Second
 )
 
 // Config describes how a process, such as a gateway or host, obtains its certificate.
@@ -38,6 +40,9 @@ type Config struct {
 	// HostName, if set, is a DNS name or IP address that the certificate should include. Only relays
 	// may have one.
 	HostName string
+
+	// Attest, if set, replaces both the join token and ordinary renewal. hostName may be empty.
+	Attest func(hostName string) credential.SignFunc
 
 	// The join token comes from the first of these that is set.
 	CreateToken func(context.Context, identity.Role, string) (string, error)
@@ -67,6 +72,8 @@ func (c Config) joinTokenHint() string {
 	// Rejoining needs a token that was created for this name.
 	create := fmt.Sprintf("run `fairlead token create --role %s --name %s`", c.Role, c.Name)
 	switch {
+	case c.Attest != nil:
+		return "put the control plane's current CA certificate in the --ca-bundle file"
 	case c.CreateToken != nil:
 		return "no action is needed: this process rejoins the cluster automatically"
 	case c.TokenFile != "":
@@ -119,7 +126,7 @@ func (e *Enroller) setCAMismatch(err error) {
 		e.log.Info("CA mismatch resolved")
 		e.mismatchGauge.Set(0)
 	case err != nil && (e.caMismatch == nil || e.caMismatch.Error() != err.Error()):
-		e.log.Error("the control plane uses a different CA; serving from cached state until this process rejoins with a new join token",
+		e.log.Error("the control plane uses a different CA; serving from cached state until this process rejoins",
 			"error", err, "hint", e.cfg.joinTokenHint())
 		e.mismatchGauge.Set(1)
 	}
@@ -127,26 +134,34 @@ func (e *Enroller) setCAMismatch(err error) {
 }
 
 // Join exchanges a join token for a certificate, retrying while the control plane is unreachable. It
-// gives up if the token is rejected, unless it came from a file that the operator can update.
+// gives up if the token is rejected, unless it came from a file that the operator can update. Attestation
+// is always retried, because the binding may be created later.
 func (e *Enroller) Join(ctx context.Context) error {
+	backoff := retry.Backoff{Initial: retryInterval, Max: retryInterval}
+	if e.cfg.Attest != nil {
+		backoff.Max, backoff.Jitter = maxAttestInterval, retry.EqualJitter
+	}
 	for logged := ""; ; {
 		err := e.joinOnce(ctx)
 		rejected := errors.Is(err, errcode.Unauthenticated) || errors.Is(err, errcode.Invalid) ||
 			errors.Is(err, errcode.Forbidden) || errors.Is(err, errcode.Exists)
-		if err == nil || rejected && e.cfg.TokenFile == "" {
+		if err == nil || rejected && e.cfg.TokenFile == "" && e.cfg.Attest == nil {
 			return err
 		}
 		if err.Error() != logged {
 			logged = err.Error()
 			e.log.Warn("cannot join the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
 		}
-		if !retry.Sleep(ctx, retryInterval) {
+		if !backoff.Sleep(ctx) {
 			return ctx.Err()
 		}
 	}
 }
 
 func (e *Enroller) joinOnce(ctx context.Context) error {
+	if e.cfg.Attest != nil {
+		return e.attest(ctx)
+	}
 	token, err := e.cfg.joinToken(ctx)
 	if err != nil {
 		return err
@@ -163,22 +178,62 @@ func (e *Enroller) joinOnce(ctx context.Context) error {
 	return err
 }
 
+func (e *Enroller) attest(ctx context.Context) error {
+	csr, err := e.Keys.NewCSR()
+	if err != nil {
+		return err
+	}
+	cert, bundle, err := e.cfg.Attest("")(ctx, csr)
+	if err == nil {
+		err = e.Keys.Install(cert, bundle)
+	}
+	if err == nil {
+		e.log.Info("joined the cluster by attestation")
+	}
+	return err
+}
+
+// signer returns the function that renews the certificate. hostName may be empty.
+func (e *Enroller) signer(hostName string) credential.SignFunc {
+	if e.cfg.Attest != nil {
+		return e.cfg.Attest(hostName)
+	}
+	dial := grpc.WithTransportCredentials(identity.ClientCredentials(e.Keys, identity.Control))
+	return credential.RenewForHostVia(hostName, e.cfg.Servers, dial)
+}
+
+// attestWhileDisconnected replaces a certificate that has expired, or whose binding was replaced. The
+// control plane refuses connections in both cases.
+func (e *Enroller) attestWhileDisconnected(ctx context.Context) {
+	for wasDisconnected := false; retry.Sleep(ctx, retry.EqualJitter(maxAttestInterval)); {
+		disconnected := e.Keys.Joined() && !e.connected()
+		if disconnected && wasDisconnected { // not during a brief change of leader
+			if err := e.attest(ctx); err != nil && errors.Is(err, errcode.Forbidden) {
+				e.log.Warn("cannot rejoin the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
+			}
+		}
+		wasDisconnected = disconnected
+	}
+}
+
 // Run keeps the certificate renewed, and rejoins if the cluster's CA changes, until ctx is done.
 func (e *Enroller) Run(ctx context.Context) error {
 	renewer := credential.Renewer{
 		OnRenew: func(c *credential.Credential) { e.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
 		OnError: func(err error) { e.log.Warn("cannot renew identity; retrying", "error", err) },
 	}
-	dial := grpc.WithTransportCredentials(identity.ClientCredentials(e.Keys, identity.Control))
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	sign := credential.RenewVia(e.cfg.Servers, dial)
+	sign := e.signer("")
 	if host := e.cfg.HostName; host != "" {
-		signForHost := credential.RenewForHostVia(host, e.cfg.Servers, dial)
+		signForHost := e.signer(host)
 		renewing.Go(func() { ensureHostName(ctx, e.Keys, host, e.connected, signForHost, e.log) })
 		sign = withFallback(signForHost, sign) // a refused name must not let the certificate expire
 	}
 	renewing.Go(func() { renewer.RunWhenIssued(ctx, e.Keys, sign) })
+	if e.cfg.Attest != nil {
+		renewing.Go(func() { e.attestWhileDisconnected(ctx) })
+	}
 	for retry.Sleep(ctx, retryInterval) {
 		if !e.connected() {
 			mismatch := e.detectCAMismatch(ctx)

@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/sidecar"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
+	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+)
+
+type attestFlags struct {
+	Attest          string `name:"attest" env:"FAIRLEAD_ATTEST" placeholder:"METHOD" help:"Obtain the identity from a binding, with kubernetes:SOURCE or aws. See 'fairlead identity bind'."`
+	AttestTokenFile string `name:"attest-token-file" env:"FAIRLEAD_ATTEST_TOKEN_FILE" placeholder:"FILE" default:"/var/run/secrets/fairlead/token" help:"Service-account token with the audience fairlead. It is reread on each attempt. Default: ${default}."`
+	CABundle        string `name:"ca-bundle" env:"FAIRLEAD_CA_BUNDLE" placeholder:"FILE" help:"The control plane's CA certificate (ca.crt in its data directory). Required with --attest."`
+}
+
+func (f attestFlags) config(servers []string) (attest.Config, error) {
+	cfg := attest.Config{Method: f.Attest, TokenFile: f.AttestTokenFile, CABundle: f.CABundle, Servers: servers}
+	return cfg, cfg.Validate()
+}
+
+// joinOptions combines the two ways of joining. With --attest, the name defaults to the workload's.
+func (f attestFlags) joinOptions(ctx context.Context, j joinFlags) (options.Join, error) {
+	o := options.Join{Name: j.Name, Control: j.Control, Token: j.Token, TokenFile: j.TokenFile}
+	switch {
+	case f.Attest == "" && j.Name == "":
+		return o, errcode.New(errcode.Invalid, "set --name to a name that is unique in the cluster", "missing flag --name")
+	case f.Attest == "":
+		return o, nil
+	case j.Token != "" || j.TokenFile != "":
+		return o, errcode.New(errcode.Invalid, "set only one of them", "both --attest and a join token are set")
+	}
+	cfg, err := f.config(j.Control)
+	o.Attest = options.Attest{Method: cfg.Method, TokenFile: cfg.TokenFile, CABundle: cfg.CABundle}
+	if err == nil && o.Name == "" {
+		o.Name, err = cfg.WorkloadName(ctx)
+	}
+	return o, err
+}
+
+type workloadFlags struct {
+	attestFlags
+	Control []string `name:"control" env:"FAIRLEAD_SERVERS" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
+}
+
+type identityAttestCmd struct {
+	Dir string `arg:"" help:"Directory for key.pem, cert.pem and bundle.pem. Created if necessary."`
+	workloadFlags
+	Watch      bool   `name:"watch" help:"Keep running, retry failures and renew the certificate."`
+	SelfListen string `name:"self-listen" placeholder:"ADDR" help:"With --watch, accept the application's self-reports on this loopback address, at /v1/self."`
+}
+
+// Run obtains the identity of the pod, task or virtual machine in which it runs.
+func (cmd *identityAttestCmd) Run(c *invocation) error {
+	cfg, err := cmd.config(cmd.Control)
+	if err != nil {
+		return err
+	}
+	if creds, err := credential.Open(cmd.Dir); err == nil && !creds.Managed() {
+		return errcode.New(errcode.Exists, "choose another directory", "%s already contains the identity %s", cmd.Dir, creds.ID())
+	}
+	if cmd.Watch {
+		return cmd.watch(c, cfg)
+	}
+	if cmd.SelfListen != "" {
+		return errcode.New(errcode.Invalid, "add --watch", "--self-listen needs a process that keeps running")
+	}
+	if err := cfg.WriteDir(c.ctx, cmd.Dir); err != nil {
+		return err
+	}
+	return c.out.printIssuedIdentity(cmd.Dir)
+}
+
+func (cmd *identityAttestCmd) watch(c *invocation, cfg attest.Config) error {
+	log, err := telemetry.NewLogger(c.env.Stderr, "text", "info")
+	if err != nil {
+		return err
+	}
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	revoked := make(chan struct{}, 1)
+	if cmd.SelfListen != "" {
+		if addr, err := netip.ParseAddrPort(cmd.SelfListen); err != nil || !addr.Addr().IsLoopback() {
+			return errcode.New(errcode.Invalid, "use an address such as 127.0.0.1:7721", "--self-listen %s is not a loopback address", cmd.SelfListen)
+		}
+		ln, err := net.Listen("tcp", cmd.SelfListen)
+		if err != nil {
+			return fmt.Errorf("cannot listen on --self-listen: %w", err)
+		}
+		forwarder := sidecar.NewForwarder()
+		server := &http.Server{Handler: forwarder.Handler(), ReadTimeout: dialTimeout}
+		defer server.Close()
+		tasks.Go(func() { _ = server.Serve(ln) }) // it retries temporary errors, and returns when closed
+		tasks.Go(func() {
+			creds, _ := credential.Open(cmd.Dir) // it may not exist yet
+			client := sidecar.NewClient(creds, cmd.Control)
+			defer client.Close()
+			forwarder.Run(c.ctx, func(ctx context.Context, r fleet.SelfReport) error {
+				err := client.Report(ctx, r)
+				if errcode.HasReason(err, errcode.ReasonRevoked) && len(revoked) == 0 {
+					revoked <- struct{}{}
+				}
+				return err
+			}, log)
+		})
+		c.out.line("accepting self-reports at http://%s%s", ln.Addr(), fleet.SelfReportPath)
+	}
+	sidecar.KeepIdentity(c.ctx, cmd.Dir, func(ctx context.Context) error { return cfg.WriteDir(ctx, cmd.Dir) }, revoked, log)
+	return nil
+}
+
+type prestopCmd struct {
+	workloadFlags
+	Identity string        `name:"identity" env:"FAIRLEAD_IDENTITY" placeholder:"DIR" help:"Directory written by 'fairlead identity attest'. With --attest, it is used only if it holds a usable certificate."`
+	Timeout  time.Duration `name:"timeout" default:"20s" help:"How long to wait at most. Keep it below the pod's termination grace period. Default: ${default}."`
+}
+
+// Run withdraws the workload. An outage is not an error, because the workload must stop anyway.
+func (cmd *prestopCmd) Run(c *invocation) error {
+	cfg, err := cmd.config(cmd.Control)
+	switch {
+	case cmd.Attest == "" && cmd.Identity == "":
+		return errcode.New(errcode.Invalid, "set --identity or --attest", "the workload's identity is unknown")
+	case cmd.Attest != "" && err != nil:
+		return err
+	case cmd.Timeout <= 0 || len(cmd.Control) == 0:
+		return errcode.New(errcode.Invalid, "", "--timeout must be positive, and --control must not be empty")
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, cmd.Timeout)
+	defer cancel()
+	err = sidecar.PreStop(ctx, func(ctx context.Context) error { return cmd.withdraw(ctx, cfg) })
+	switch {
+	case err == nil:
+		c.out.line("The workload is withdrawn.")
+	case isRetryable(err), errors.Is(err, errcode.Timeout):
+		fmt.Fprintf(c.env.Stderr, "fairlead: the withdrawal was not confirmed within %s: %s\n", cmd.Timeout, sanitize(err.Error()))
+		return nil
+	}
+	return err
+}
+
+// withdraw prefers --identity, which works while the Kubernetes API server or STS is unreachable.
+func (cmd *prestopCmd) withdraw(ctx context.Context, cfg attest.Config) error {
+	if cmd.Identity != "" {
+		creds, _ := credential.Open(cmd.Identity) // Withdraw reports the error
+		err := sidecar.NewClient(creds, cmd.Control).Withdraw(ctx)
+		if cmd.Attest == "" || !errors.Is(err, errcode.Invalid) && !errors.Is(err, errcode.Forbidden) {
+			return err
+		}
+	}
+	creds, err := cfg.Obtain(ctx)
+	if err != nil {
+		return err
+	}
+	return sidecar.NewClient(creds, cmd.Control).Withdraw(ctx)
+}
