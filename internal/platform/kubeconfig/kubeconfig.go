@@ -2,15 +2,26 @@
 package kubeconfig
 
 import (
+	"log/slog"
+	"sync"
+
+	"cmp"
+
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/klog/v2"
+	"k8s.io/client-go/tools/clientcmd/api"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
+// silenceKlog stops client-go from writing to standard error. Callers report the errors that it returns.
+var silenceKlog = sync.OnceFunc(func() { klog.SetSlogLogger(slog.New(slog.DiscardHandler)) })
+
 // Load returns the client configuration of a source. It does not contact the cluster.
 func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
+	silenceKlog()
 	overrides := &clientcmd.ConfigOverrides{CurrentContext: spec.GetContext()}
 	switch {
 	case spec.GetKubeconfig() != "" && spec.GetKubeconfigPath() != "":
@@ -32,6 +43,21 @@ func Load(spec *pb.KubernetesSource) (*rest.Config, error) {
 			"cannot use the control plane's service account: %w", err)
 	}
 	return cfg, nil
+}
+
+// Embed returns one context of a kubeconfig file, with the certificates that it refers to included.
+// An empty context selects the current one.
+func Embed(path, context string) (string, error) {
+	file, err := (&clientcmd.ClientConfigLoadingRules{ExplicitPath: path}).Load()
+	if err != nil {
+		return "", invalid(err)
+	}
+	file.CurrentContext = cmp.Or(context, file.CurrentContext)
+	if err := cmp.Or(api.MinifyConfig(file), api.FlattenConfig(file)); err != nil {
+		return "", invalid(err)
+	}
+	text, err := clientcmd.Write(*file)
+	return string(text), invalid(err)
 }
 
 // loadEmbedded refuses files and plugins, which would let an API client read files and run programs
