@@ -44,6 +44,9 @@ var rpcAccess = []struct {
 		IssueCaller RevokeIdentity ListIdentities RetryService`},
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
+	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
+	{methods: "Attest GetSTSParameters", control: "anonymous"},
+	{methods: "ReportSelf WithdrawSelf", control: "service"},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},
 	{methods: "WatchRevocations", control: "gateway relay"},
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
@@ -89,6 +92,8 @@ func TestAuthorization_EveryMethodAndRole(t *testing.T) {
 	c.startEdge()
 	c.deployWeb()
 	joinToken := createToken(t, c.data, "agent")
+	c.client("operator/admin").call("control", "SetBinding", // without one, GetSTSParameters is refused
+		`{"name": "batch", "spec": {"awsRole": "arn:aws:iam::123456789012:role/batch", "service": "batch"}}`)
 	for _, role := range append(identity.Roles(), "anonymous") {
 		subject := string(role) + "/web"
 		if role == identity.Service {

@@ -68,7 +68,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
 	})
 	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
-	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
+	c.leaderProxy.Register(c.grpc, c.api.Registry, c.api.Resolver, c.api.Workloads)
 	handler := c.leaderProxy.Wrap(c.api.Handler())
 	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
@@ -128,6 +128,9 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		}
 		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired join tokens", "error", err)
+		}
+		if err := c.api.Enrollment.ReleaseExpiredNames(ctx); err != nil {
+			c.p.log.Warn("cannot release the names of stopped workloads", "error", err)
 		}
 	}
 }

@@ -16,6 +16,8 @@ type Peer struct {
 	Serial   string // certificate serial number, in hex
 	Local    bool   // authenticated by the permissions of a Unix socket
 	Host     string // for a service identity, the host to which it was issued
+
+	Attestation Attestation
 }
 
 // Anonymous reports whether the peer presented no identity.
@@ -68,6 +70,8 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 		Expired:  now.After(leaf.NotAfter),
 		NotAfter: leaf.NotAfter,
 		Serial:   leaf.SerialNumber.Text(16),
+
+		Attestation: ParseAttestation(leaf.Subject.Organization),
 	}, nil
 }
 

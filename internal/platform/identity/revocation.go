@@ -149,11 +149,14 @@ func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 }
 
 // RevocableIDs returns the identities whose revocation would lock the peer out. For a service they
-// include its host, because the host holds the service's private key.
+// include its host, because the host holds the service's private key. For an attested peer they
+// include its binding.
 func (p Peer) RevocableIDs() []ID {
 	switch {
 	case p.Anonymous():
 		return nil
+	case p.Attestation.Binding != "":
+		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Binding, Name: p.Attestation.Binding}}
 	case p.Host != "":
 		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Host, Name: p.Host}}
 	default:
@@ -168,7 +171,7 @@ func ParseRevocable(s string) (role Role, name string, err error) {
 	if r, n, ok := strings.Cut(s, "/"); ok {
 		role, name = Role(r), n
 	}
-	if !role.Known() || role == Control {
+	if !role.Known() && role != Binding || role == Control {
 		return role, name, fmt.Errorf("cannot revoke an identity with role %q", role)
 	}
 	return role, name, CheckName(name)

@@ -19,6 +19,7 @@ type SignOption func(*signOptions)
 type signOptions struct {
 	altNames    []string // DNS names and IP addresses to include in the certificate
 	serviceHost string   // the host to which a service identity is issued
+	attestation Attestation
 }
 
 // ForHost records in a service's certificate which host it was issued to.
@@ -80,6 +81,9 @@ func (ca *CA) certificateTemplate(id ID, opts []SignOption) (*x509.Certificate, 
 	}
 	if s.serviceHost != "" {
 		t.Subject.OrganizationalUnit = []string{s.serviceHost}
+	}
+	if t.Subject.Organization = s.attestation.Fields(); s.attestation.Binding != "" {
+		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(AttestedLifetime)}, time.Time.Compare)
 	}
 	return t, addSubjectAltNames(t, id.Role, s.altNames)
 }

@@ -51,6 +51,7 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
+	"security_token":                 singleLine(maxCSRBytes),
 	"assignment_token":               singleLine(maxTextBytes),
 	"detail":                         singleLine(maxTextBytes),
 	"exit_status":                    singleLine(maxTextBytes),
@@ -77,6 +78,8 @@ var checkedByHandler = map[string]bool{
 
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,
+
+	"KubernetesProof.jwt": true, // errors must not quote a credential
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

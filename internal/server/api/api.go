@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -93,6 +94,8 @@ type Config struct {
 	Diagnostics Diagnostics
 	Registry    Registry
 	Sources     *orchestrator.Manager
+	// SourceSpec reads the sources whose clusters verify service-account tokens.
+	SourceSpec attestation.SourceFunc
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
 	// API is unreachable from other machines.
 	AllowLoopback bool
@@ -169,10 +172,12 @@ type Diagnostics interface {
 
 // API holds one handler per RPC service, and the components that the daemon also calls directly.
 type API struct {
-	Artifacts  *artifact.Store
-	Enrollment *enrollment.Service
-	Registry   *RegistryAPI
-	Resolver   *ResolveAPI
+	Artifacts   *artifact.Store
+	Enrollment  *enrollment.Service
+	Registry    *RegistryAPI
+	Resolver    *ResolveAPI
+	Attestation *attestation.Service
+	Workloads   *WorkloadAPI
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -240,6 +245,8 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
+	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
+	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
 	return a
@@ -265,6 +272,10 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
+	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
+	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
 	return rejectUnknownMethods(mux)
 }
 

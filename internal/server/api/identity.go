@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
@@ -100,6 +101,9 @@ func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Reques
 	subject := req.Msg.GetName()
 	if req.Msg.GetRole() != "" {
 		subject = req.Msg.GetRole() + "/" + subject
+	}
+	if name, ok := strings.CutPrefix(subject, string(identity.Binding)+"/"); ok {
+		return nil, errcode.New(errcode.Invalid, "run: fairlead identity unbind "+name, "a binding is revoked by deleting it")
 	}
 	id, err := i.api.enrollment.Revoke(ctx, subject, req.Msg.GetReason())
 	return respond(&fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err)

@@ -56,6 +56,7 @@ func methodPaths() map[string]bool {
 		fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_source_proto,
 		fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
 		fairleadv1.File_fairlead_v1_identity_proto, fairleadv1.File_fairlead_v1_job_proto,
+		fairleadv1.File_fairlead_v1_attest_proto,
 	} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)

@@ -62,6 +62,9 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 	if p.ID.Role == identity.Control {
 		return nil, errcode.New(errcode.Forbidden, "", "control-plane certificates cannot be renewed remotely")
 	}
+	if p.Attestation.Binding != "" {
+		return nil, errcode.New(errcode.Forbidden, "use --attest, or `fairlead identity attest DIR --watch`", "the certificate of %s is renewed only by attesting again", p.ID)
+	}
 	if p.ID.Role == identity.Service {
 		if err := s.CheckAssigned(ctx, p.Host, p.ID.Name); err != nil {
 			return nil, err
@@ -153,6 +156,7 @@ type IssuedIdentity struct {
 	At    time.Time     `json:"at"` // most recent issue
 	By    string        `json:"by,omitempty"`
 	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
+	Owner string        `json:"owner,omitempty"` // the workload, if it joined by attestation
 	Count uint32        `json:"count"`           // times issued, excluding renewals
 }
 

@@ -14,21 +14,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
-// Register adds the instance registration and endpoint lookup APIs, used by applications, to s.
-func (px *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI) {
-	server := workloadServer{proxy: px, registry: registry, resolver: resolver}
+// Register adds the APIs that applications use to s.
+func (px *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI, workloads *api.WorkloadAPI) {
+	server := workloadServer{proxy: px, registry: registry, resolver: resolver, workloads: workloads}
+	fairleadv1.RegisterWorkloadServiceServer(s, server)
 	fairleadv1.RegisterRegistryServiceServer(s, server)
 	fairleadv1.RegisterResolveServiceServer(s, server)
 }
 
-// workloadServer serves instance registration and endpoint lookups to applications. If this replica
+// workloadServer serves registration, lookups and self-reports to applications. If this replica
 // is not the leader, it forwards them to the leader.
 type workloadServer struct {
 	fairleadv1.UnimplementedRegistryServiceServer
 	fairleadv1.UnimplementedResolveServiceServer
-	proxy    *Proxy
-	registry *api.RegistryAPI
-	resolver *api.ResolveAPI
+	fairleadv1.UnimplementedWorkloadServiceServer
+	proxy     *Proxy
+	workloads *api.WorkloadAPI
+	registry  *api.RegistryAPI
+	resolver  *api.ResolveAPI
 }
 
 func (s workloadServer) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
@@ -47,6 +50,14 @@ func (s workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveReques
 	return serveOrForward(ctx, s.proxy, m, s.resolver.Resolve)
 }
 
+func (s workloadServer) ReportSelf(ctx context.Context, m *fairleadv1.ReportSelfRequest) (*fairleadv1.ReportSelfResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.workloads.ReportSelf)
+}
+
+func (s workloadServer) WithdrawSelf(ctx context.Context, m *fairleadv1.WithdrawSelfRequest) (*fairleadv1.WithdrawSelfResponse, error) {
+	return serveOrForward(ctx, s.proxy, m, s.workloads.WithdrawSelf)
+}
+
 type unaryHandler[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
 // serveOrForward passes m to localHandler on the leader. On a standby it forwards m to the leader.
@@ -63,11 +74,14 @@ func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, localH
 	if leader.Address == "" {
 		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", DescribeLeader(leader)))
 	}
-	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
-	defer cancel()
-	req.Header().Set(forwardedHeader, w.cfg.Name)
-	req.Header().Set(rpcauth.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
 	procedure, _ := grpc.Method(ctx) // gRPC and Connect use the same paths
+	if waits := leaderOnlyProcedures[procedure]; !waits {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, forwardTimeout)
+		defer cancel()
+	}
+	req.Header().Set(forwardedHeader, w.cfg.Name)
+	rpcauth.SetPrincipal(req.Header(), identity.PeerFromContext(ctx))
 	client := connect.NewClient[Req, Resp](&http.Client{Transport: w.transport}, "https://"+leader.Address+procedure)
 	resp, err := client.CallUnary(ctx, req)
 	if err != nil {

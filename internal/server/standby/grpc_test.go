@@ -38,7 +38,7 @@ func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := grpc.NewServer()
-	proxy.Register(server, &api.RegistryAPI{}, &api.ResolveAPI{})
+	proxy.Register(server, &api.RegistryAPI{}, &api.ResolveAPI{}, &api.WorkloadAPI{})
 	go func() { _ = server.Serve(ln) }()
 	defer server.Stop()
 	conn, err := grpc.NewClient(ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -64,7 +64,7 @@ func (px *Proxy) dial(ctx context.Context, network, address string) (net.Conn, e
 }
 
 // leaderOnlyProcedures has a key for each RPC that other replicas must forward to the leader. The
-// value says whether the RPC streams; streaming RPCs are forwarded without a timeout.
+// value says whether the RPC streams or waits; such RPCs are forwarded without a timeout.
 var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
 	fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
@@ -83,6 +83,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.DiscoveryAPIServiceListRoutersProcedure:     false,
 	fairleadv1connect.DiscoveryAPIServiceTestContractProcedure:    false,
 	fairleadv1connect.DiscoveryAPIServiceDiffRuntimeProcedure:     false,
+	fairleadv1connect.WorkloadServiceReportSelfProcedure:          false,
+	fairleadv1connect.WorkloadServiceWithdrawSelfProcedure:        true,
 	fairleadv1connect.ResolveServiceResolveProcedure:              false,
 	fairleadv1connect.RegistryServiceRegisterProcedure:            false,
 	fairleadv1connect.RegistryServiceRenewLeaseProcedure:          false,
@@ -145,7 +147,7 @@ func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
 			p.Out.Header.Set(forwardedHeader, px.cfg.Name)
-			p.Out.Header.Set(rpcauth.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
+			rpcauth.SetPrincipal(p.Out.Header, identity.PeerFromContext(p.In.Context()))
 		},
 		Transport: px.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {

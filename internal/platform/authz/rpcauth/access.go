@@ -54,15 +54,18 @@ const (
 	procReport       = "fairlead.v1.EvidenceService/ReportOutcomes"
 	procReportMerged = "fairlead.v1.EvidenceService/ReportMerged"
 	procRegister     = "fairlead.v1.RegistryService/*"
+	procBindings     = "fairlead.v1.BindingAPIService/*"
+	procAttest       = "fairlead.v1.AttestationService/*"
+	procWorkload     = "fairlead.v1.WorkloadService/*"
 	procResolve      = "fairlead.v1.ResolveService/*"
 )
 
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
-	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.JobAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", "fairlead.v1.SourceAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
+	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.JobAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", "fairlead.v1.SourceAPIService/*", procBindings, procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
 	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
-		{Anonymous, SocketControl, []string{procJoin}},
+		{Anonymous, SocketControl, []string{procJoin, procAttest}},
 		{Expired, SocketControl, []string{procRenew}},
 		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", "fairlead.v1.QueueWorkerService/*", procIssueService, procRenew}},
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
@@ -70,7 +73,7 @@ func Rules() []Rule {
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
+		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procWorkload, procRenew}},
 		{Subject(identity.Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
 		{Subject(identity.Operator), SocketLocal, operatorAPI},
 		{Subject(identity.Gateway), SocketRelay, []string{procSubscribe, procReport}},

@@ -53,17 +53,17 @@ const (
 // allowed lists the services and methods that each subject should be able to call on each socket.
 var allowed = map[Socket]map[Subject]string{
 	SocketControl: {
-		Anonymous:                  "IdentityService/Join",
+		Anonymous:                  "IdentityService/Join AttestationService",
 		Expired:                    "IdentityService/Renew",
 		Subject(identity.Control):  "",
 		Subject(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/WatchRevocations IdentityService/Renew",
 		Subject(identity.Prober):   "ProbeService IdentityService/Renew",
 		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
 		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
+		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService IdentityService/Renew",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/IssueService IdentityService/Renew",
-		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService RegistryService ResolveService BindingAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",

@@ -40,6 +40,15 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 // unless a control-plane replica sent it.
 const PrincipalHeader = "Fairlead-Principal"
 
+// attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
+const attestationHeader = "Fairlead-Attestation"
+
+// SetPrincipal makes a forwarded request act as p. It replaces any values that the client sent.
+func SetPrincipal(h http.Header, p identity.Peer) {
+	h.Set(PrincipalHeader, p.ID.String())
+	h[attestationHeader] = p.Attestation.Fields()
+}
+
 // HTTP wraps a handler that is served over TLS, rejecting unauthorized or revoked peers.
 func (g Guard) HTTP(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -52,7 +61,7 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 		if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
-			p, guard.Revoked = identity.Peer{}, nil
+			p, guard.Revoked = identity.Peer{Attestation: identity.ParseAttestation(r.Header[attestationHeader])}, nil
 			p.ID, err = identity.ParseID(principal)
 		}
 		if err != nil {
@@ -144,7 +153,10 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 func (g Guard) authorize(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
 		if g.Revoked.Contains(id) {
-			const hint = "a revoked identity cannot be restored: create one with a new name; see `fairlead identity list`"
+			hint := "a revoked identity cannot be restored: create one with a new name; see `fairlead identity list`"
+			if id.Role == identity.Binding {
+				hint = "the binding was changed or deleted: attest again; see `fairlead identity bindings`"
+			}
 			err := errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
 			err.Reason = errcode.ReasonRevoked
 			return err

@@ -1,0 +1,80 @@
+package api
+
+import (
+	"context"
+	"net/netip"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+)
+
+// attestationAPI serves the RPCs that manage bindings and issue certificates under them.
+type attestationAPI struct {
+	attestation *attestation.Service
+	ca          enrollment.CA
+}
+
+func (a *attestationAPI) SetBinding(ctx context.Context, req *connect.Request[fairleadv1.SetBindingRequest]) (*connect.Response[fairleadv1.SetBindingResponse], error) {
+	result, err := a.attestation.SetBinding(ctx, req.Msg.GetName(), req.Msg.GetSpec(), req.Msg.GetDryRun())
+	return respond(&fairleadv1.SetBindingResponse{Result: result}, err)
+}
+
+func (a *attestationAPI) DeleteBinding(ctx context.Context, req *connect.Request[fairleadv1.DeleteBindingRequest]) (*connect.Response[fairleadv1.DeleteBindingResponse], error) {
+	return respond(&fairleadv1.DeleteBindingResponse{}, a.attestation.DeleteBinding(ctx, req.Msg.GetName()))
+}
+
+func (a *attestationAPI) ListBindings(ctx context.Context, _ *connect.Request[fairleadv1.ListBindingsRequest]) (*connect.Response[fairleadv1.ListBindingsResponse], error) {
+	bindings, err := a.attestation.ListBindings(ctx)
+	return respond(&fairleadv1.ListBindingsResponse{Bindings: bindings}, err)
+}
+
+func (a *attestationAPI) Attest(ctx context.Context, req *connect.Request[fairleadv1.AttestRequest]) (*connect.Response[fairleadv1.AttestResponse], error) {
+	cert, err := a.attestation.Attest(ctx, clientAddress(req.Peer()), req.Msg)
+	return respond(&fairleadv1.AttestResponse{CertificatePem: cert, BundlePem: a.ca.Bundle()}, err)
+}
+
+func (a *attestationAPI) GetSTSParameters(ctx context.Context, req *connect.Request[fairleadv1.GetSTSParametersRequest]) (*connect.Response[fairleadv1.GetSTSParametersResponse], error) {
+	return respond(a.attestation.STSParameters(ctx, clientAddress(req.Peer())))
+}
+
+func clientAddress(p connect.Peer) netip.Addr {
+	address, _ := netip.ParseAddrPort(p.Addr) // anonymous clients always use TCP
+	return address.Addr()
+}
+
+// WorkloadAPI serves the RPCs by which a pod, task or virtual machine acts on its own instances.
+type WorkloadAPI struct{ sources *orchestrator.Manager }
+
+// ReportSelf records the health that the calling workload reports for itself.
+func (a *WorkloadAPI) ReportSelf(ctx context.Context, req *connect.Request[fairleadv1.ReportSelfRequest]) (*connect.Response[fairleadv1.ReportSelfResponse], error) {
+	w, err := callingWorkload(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return respond(&fairleadv1.ReportSelfResponse{}, a.sources.SelfReport(w, wire.SelfReport(req.Msg.GetReport())))
+}
+
+// WithdrawSelf takes the calling workload out of rotation, and waits for clients to acknowledge that.
+func (a *WorkloadAPI) WithdrawSelf(ctx context.Context, _ *connect.Request[fairleadv1.WithdrawSelfRequest]) (*connect.Response[fairleadv1.WithdrawSelfResponse], error) {
+	w, err := callingWorkload(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return respond(&fairleadv1.WithdrawSelfResponse{}, a.sources.Withdraw(ctx, w))
+}
+
+// callingWorkload returns the workload in the caller's certificate. Requests cannot name another.
+func callingWorkload(ctx context.Context) (orchestrator.Workload, error) {
+	p := identity.PeerFromContext(ctx)
+	if p.ID.Role != identity.Service || p.Attestation.Workload == "" {
+		return orchestrator.Workload{}, errcode.New(errcode.Invalid, "use a certificate from `fairlead identity attest`", "the certificate of %s names no workload", p)
+	}
+	return orchestrator.Workload{Service: p.ID.Name, Source: p.Attestation.Source, ID: p.Attestation.Workload}, nil
+}
