@@ -254,8 +254,8 @@ func (r *recorder) Put(ctx context.Context, entries []sink.Entry) error {
 
 func (r *recorder) Remove(ctx context.Context, entries []sink.Entry) error {
 	r.mu.Lock()
-	if entries[0].State != sink.Drained {
-		r.calls = append(r.calls, fmt.Sprint("remove ", len(entries)))
+	if n := len(slices.DeleteFunc(slices.Clone(entries), func(e sink.Entry) bool { return e.State == sink.Drained })); n > 0 {
+		r.calls = append(r.calls, fmt.Sprint("remove ", n))
 	}
 	r.mu.Unlock()
 	return r.Driver.Remove(ctx, entries)
