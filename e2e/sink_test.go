@@ -87,6 +87,12 @@ func TestSink_HAProxyFailsNoRequest(t *testing.T) {
 	l.finish()
 
 	eventually(t, "the sink is synced", func() bool { return strings.Contains(w.must("sink", "list").stdout, "synced") })
+	manifest := filepath.Join(t.TempDir(), "sink.yaml")
+	if err := os.WriteFile(manifest, []byte("apiVersion: fairlead.dev/v1\nkind: Sink\nmetadata: {name: edge}\n"+
+		"spec: {service: hello, haproxy: {address: '"+h.API+"', backend: web}}\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	w.expectOutput("apply -f "+manifest, 0, "Sink edge unchanged")
 	w.expectOutput("explain hello", 0, "Sink edge")
 	if metrics, err := fetchOK("http://" + w.ops + "/metrics"); !strings.Contains(metrics, `fairlead_sink_entries{sink="edge"} 2`) {
 		t.Errorf("the metrics lack the sink's entries: %v", err)

@@ -31,6 +31,7 @@ type integrationKind struct {
 var integrationKinds = []integrationKind{
 	{"Source", (*fairleadv1.SourceSpec)(nil)},
 	{"ExternalService", (*fairleadv1.ExternalServiceSpec)(nil)},
+	{"Sink", (*fairleadv1.SinkSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
 }
 

@@ -42,7 +42,7 @@ func (f *fixture) Apply(ctx context.Context, txn store.Transaction) (uint64, err
 		return 0, errDown
 	}
 	defer f.commits.Add(1)
-	txn.ID = rand.Text()
+	txn.ID, txn.Checks = rand.Text(), append(txn.Checks, store.Check{Key: store.Key{Kind: "leader", Name: "epoch"}})
 	r, err := f.store.Apply(ctx, txn)
 	return r.Sequence, err
 }

@@ -73,13 +73,13 @@ func TestConformance_AWS(t *testing.T) {
 	})
 
 	t.Run("route53", func(t *testing.T) {
-		admin := r53.NewFromConfig(m.Admin)
-		zone, err := admin.CreateHostedZone(t.Context(), &r53.CreateHostedZoneInput{Name: new("example.test"), CallerReference: new("1")})
+		zone, err := r53.NewFromConfig(m.Admin).CreateHostedZone(t.Context(), &r53.CreateHostedZoneInput{Name: new("example.test"), CallerReference: new("1")})
 		if err != nil {
 			t.Fatal(err)
 		}
 		run(t, "route53-sink.json", func() (addresses []string) {
-			out, err := admin.ListResourceRecordSets(t.Context(), &r53.ListResourceRecordSetsInput{HostedZoneId: zone.HostedZone.Id})
+			// Only the proxy can sign a listing so that moto accepts it.
+			out, err := r53.NewFromConfig(m.Config).ListResourceRecordSets(t.Context(), &r53.ListResourceRecordSetsInput{HostedZoneId: zone.HostedZone.Id})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -109,17 +109,44 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 
 func notOverridden(e view.Endpoint) bool { return e.RemovalReason != view.RemovedByOverride }
 
+// ejectedAddresses returns the entries' addresses of the endpoints that v lists but takes out of rotation.
+func ejectedAddresses(v *view.Service, t Traits) map[netip.AddrPort]bool {
+	out := map[netip.AddrPort]bool{}
+	for _, e := range v.Endpoints {
+		if !e.InRotation() {
+			out[t.entryAddress(parseAddress(e.Address))] = true
+		}
+	}
+	return out
+}
+
+// parseAddress returns an invalid address for a host name, or a URL with TLS or a path.
+func parseAddress(address string) netip.AddrPort {
+	host, port, ok := balance.HostPort(address)
+	if ip, err := netip.ParseAddr(host); ok && err == nil && ip.Zone() == "" {
+		return netip.AddrPortFrom(ip, port)
+	}
+	return netip.AddrPort{}
+}
+
+func (t Traits) entryAddress(a netip.AddrPort) netip.AddrPort {
+	if t.OmitsPort {
+		return netip.AddrPortFrom(a.Addr(), 0)
+	}
+	return a
+}
+
 // representable returns the shares of the targets that a destination can hold, and reports the others.
 func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float64, []Problem) {
 	addresses, ports := make([]netip.AddrPort, len(targets)), map[uint16]int{}
 	var commonPort uint16
 	for i, target := range targets {
-		host, port, ok := balance.HostPort(target.Address)
-		ip, err := netip.ParseAddr(host)
-		if !ok || err != nil || ip.Zone() != "" || ip.Is4() && t.NoIPv4 || ip.Is6() && t.NoIPv6 {
+		a := parseAddress(target.Address)
+		if !a.IsValid() || a.Addr().Is4() && t.NoIPv4 || a.Addr().Is6() && t.NoIPv6 {
 			continue
 		}
-		addresses[i] = netip.AddrPortFrom(ip, port)
+		addresses[i] = a
+		port := a.Port()
 		if ports[port]++; ports[port] > ports[commonPort] || ports[port] == ports[commonPort] && port < commonPort {
 			commonPort = port
 		}
@@ -127,13 +154,10 @@ func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float
 	shares := map[netip.AddrPort]float64{}
 	var skipped []string
 	for i, a := range addresses {
-		switch {
-		case !a.IsValid(), t.FixedPort && a.Port() != commonPort:
+		if !a.IsValid() || t.FixedPort && a.Port() != commonPort {
 			skipped = append(skipped, targets[i].Address)
-		case t.OmitsPort:
-			shares[netip.AddrPortFrom(a.Addr(), 0)] += targets[i].Share
-		default:
-			shares[a] += targets[i].Share
+		} else {
+			shares[t.entryAddress(a)] += targets[i].Share
 		}
 	}
 	if len(skipped) == 0 {

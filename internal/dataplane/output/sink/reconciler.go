@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -241,6 +242,7 @@ type pass struct {
 	unsettled bool // progress is expected soon
 	snapshot  Snapshot
 	plan      plan
+	ejected   map[netip.AddrPort]bool
 	problems  []Problem
 
 	added, updated, removed uint64
@@ -261,6 +263,7 @@ func (p *pass) run(ctx context.Context, v *view.Service) error {
 		p.want = weights{}
 	} else if want, problems := desiredEntries(v, p.snapshot.Traits); want != nil {
 		p.want, p.version, p.usable, p.problems = want, v.Version, true, problems
+		p.ejected = ejectedAddresses(v, p.snapshot.Traits)
 	} else if p.problems = problems; p.want == nil {
 		return nil
 	}
@@ -276,7 +279,7 @@ func (p *pass) run(ctx context.Context, v *view.Service) error {
 	if !p.read {
 		return putErr
 	}
-	removeErr := p.write(ctx, p.driver.Remove, p.withdrawals.due(p.want, p.plan, time.Now()), func(e Entry) {
+	removeErr := p.write(ctx, p.driver.Remove, p.withdrawals.due(p.want, p.ejected, p.plan, time.Now()), func(e Entry) {
 		if e.State.inService() {
 			p.removed++
 		}

@@ -152,6 +152,13 @@ func TestReconciler(t *testing.T) {
 			f.after(time.Hour, "")
 			f.status(sink.Syncing, sink.Lagging)
 		},
+		"an ejection does not wait for additions": func(f *fixture) {
+			f.Edit(func() { f.AddAs = sink.Pending })
+			v := viewOf(1, 2, 3, 4)
+			v.Endpoints[0].Weight = 0
+			f.Publish(v)
+			f.after(moment, "put 4; remove 1")
+		},
 		"draining": func(f *fixture) {
 			f.Edit(func() { f.RemoveAs = sink.Draining })
 			f.Publish(viewOf(1, 2))

@@ -58,7 +58,7 @@ func (w *withdrawals) observe(version view.Version, want weights, s Snapshot, no
 func (x withdrawal) quiet(now time.Time) bool { return !x.quietAt.IsZero() && !now.Before(x.quietAt) }
 
 // due returns the unwanted entries to pass to Driver.Remove now.
-func (w *withdrawals) due(want weights, p plan, now time.Time) []Entry {
+func (w *withdrawals) due(want weights, ejected map[netip.AddrPort]bool, p plan, now time.Time) []Entry {
 	inherited := func(e Entry) bool { return e.State.inService() && w.byAddress[e.Address].lastVersion.IsZero() }
 	inheritedCount := 0
 	for _, e := range p.unwanted {
@@ -75,6 +75,8 @@ func (w *withdrawals) due(want weights, p plan, now time.Time) []Entry {
 			return true
 		case takingOver && inherited(e):
 			return true
+		case ejected[e.Address] && p.starting < len(want): // it fails requests, and others can serve them
+			return false
 		}
 		// Wait for the replacements, but leave time to drain before the instance stops regardless.
 		return p.starting > 0 && now.Sub(w.byAddress[e.Address].since) < w.delay/2

@@ -64,6 +64,8 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 	for _, r := range records {
 		a, owned := d.owner.ParseName(aws.ToString(r.SetIdentifier))
 		switch isAddress := r.Type == types.RRTypeA || r.Type == types.RRTypeAaaa; {
+		case r.Type == types.RRTypeAaaa && r.Weight == nil:
+			s.NoIPv6 = true
 		case r.Type == types.RRTypeCname, isAddress && r.Weight == nil:
 			return s, remote.Errorf(remote.NameCollision, "convert it to a weighted A or AAAA record, or choose another name",
 				"%s already has a record of type %s that cannot coexist with weighted records", d.name, r.Type)
