@@ -14,7 +14,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/autoscaling"
 	"github.com/aws/aws-sdk-go-v2/service/autoscaling/types"
-	"github.com/aws/aws-sdk-go-v2/service/ec2"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
@@ -55,19 +54,26 @@ func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	p.Poll(ctx, r, func(cfg aws.Config) awspoll.Handler {
-		client := autoscaling.NewFromConfig(cfg)
+		c := autoscaling.NewFromConfig(cfg)
+		client := operations{c.DescribeAutoScalingGroups, c.RecordLifecycleActionHeartbeat, c.CompleteLifecycleAction}
 		return &tracker{
-			client: client, ec2: ec2.NewFromConfig(cfg), selected: p.selected,
+			client: client, ec2: awspoll.NewEC2(cfg), selected: p.selected,
 			inventory: awspoll.NewInventory(r), groups: map[string]*group{},
 			hooks: &hooks{ctx: ctx, running: &running, client: client, reporter: r, log: p.log, started: map[string]context.CancelFunc{}},
 		}
 	})
 }
 
+type operations struct {
+	DescribeAutoScalingGroups      awspoll.Operation[autoscaling.DescribeAutoScalingGroupsInput, autoscaling.DescribeAutoScalingGroupsOutput, autoscaling.Options]
+	RecordLifecycleActionHeartbeat awspoll.Operation[autoscaling.RecordLifecycleActionHeartbeatInput, autoscaling.RecordLifecycleActionHeartbeatOutput, autoscaling.Options]
+	CompleteLifecycleAction        awspoll.Operation[autoscaling.CompleteLifecycleActionInput, autoscaling.CompleteLifecycleActionOutput, autoscaling.Options]
+}
+
 // tracker keeps the last description of each group.
 type tracker struct {
-	client   *autoscaling.Client
-	ec2      *ec2.Client
+	client   operations
+	ec2      awspoll.EC2
 	selected []string // empty means all groups that have the service tag
 
 	// mu is held during calls to AWS, because descriptions have no version by which to order them.
@@ -85,8 +91,9 @@ func (t *tracker) List(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A known group is dropped only if it is also absent when requested by name.
-	if absent := slices.DeleteFunc(slices.Collect(maps.Keys(t.groups)), func(name string) bool { return groups[name] != nil }); len(absent) > 0 {
+	// Pages can miss a group while others change, so ask for the missing ones by name.
+	absent := slices.DeleteFunc(slices.Collect(maps.Keys(t.groups)), func(name string) bool { return groups[name] != nil })
+	if len(absent) > 0 {
 		found, err := t.fetch(ctx, absent)
 		if err != nil {
 			return err
@@ -206,7 +213,7 @@ func (t *tracker) addAddresses(ctx context.Context, groups map[string]*group) er
 			}
 		}
 	}
-	machines, err := awspoll.DescribeMachines(ctx, t.ec2, slices.Sorted(maps.Keys(members)))
+	machines, err := t.ec2.Machines(ctx, slices.Sorted(maps.Keys(members)))
 	for id, m := range members {
 		m.machine = machines[id]
 	}

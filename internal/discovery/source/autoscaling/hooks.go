@@ -30,7 +30,7 @@ const (
 type hooks struct {
 	ctx      context.Context // of the provider, which outlasts a listing
 	running  *sync.WaitGroup
-	client   *autoscaling.Client
+	client   operations
 	reporter orchestrator.Reporter
 	log      *slog.Logger
 	started  map[string]context.CancelFunc // by instance ID
@@ -39,10 +39,10 @@ type hooks struct {
 // sync starts to drain the waiting instances, which must have been reported as terminating, and
 // stops for those that have left their group. It is not safe for concurrent use.
 func (h *hooks) sync(groups map[string]*group) {
-	present := map[string]bool{}
+	leaving := map[string]bool{}
 	for _, g := range groups {
 		for id, m := range g.members {
-			present[id] = m.phase == terminating
+			leaving[id] = m.phase == terminating
 			if m.waiting && h.started[id] == nil {
 				ctx, cancel := context.WithCancel(h.ctx)
 				h.started[id] = cancel
@@ -51,7 +51,7 @@ func (h *hooks) sync(groups map[string]*group) {
 		}
 	}
 	for id, cancel := range h.started {
-		if !present[id] {
+		if !leaving[id] {
 			cancel()
 			delete(h.started, id)
 		}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/service/ec2"
 	"github.com/aws/aws-sdk-go-v2/service/ecs"
 	"github.com/aws/aws-sdk-go-v2/service/ecs/types"
 
@@ -29,14 +28,24 @@ const (
 // client reads one cluster. It is safe for concurrent use.
 type client struct {
 	cluster     string
-	ecs         *ecs.Client
-	ec2         *ec2.Client
+	ecs         operations
+	ec2         awspoll.EC2
 	definitions cache[definition] // by ARN
 	hostIPs     cache[string]     // by the ARN of a container instance
 }
 
+type operations struct {
+	ListTasks                  awspoll.Operation[ecs.ListTasksInput, ecs.ListTasksOutput, ecs.Options]
+	DescribeTasks              awspoll.Operation[ecs.DescribeTasksInput, ecs.DescribeTasksOutput, ecs.Options]
+	DescribeTaskDefinition     awspoll.Operation[ecs.DescribeTaskDefinitionInput, ecs.DescribeTaskDefinitionOutput, ecs.Options]
+	DescribeContainerInstances awspoll.Operation[ecs.DescribeContainerInstancesInput, ecs.DescribeContainerInstancesOutput, ecs.Options]
+}
+
 func newClient(cfg aws.Config, cluster string) *client {
-	return &client{cluster: cluster, ecs: ecs.NewFromConfig(cfg), ec2: ec2.NewFromConfig(cfg)}
+	c := ecs.NewFromConfig(cfg)
+	return &client{cluster: cluster, ec2: awspoll.NewEC2(cfg), ecs: operations{
+		c.ListTasks, c.DescribeTasks, c.DescribeTaskDefinition, c.DescribeContainerInstances,
+	}}
 }
 
 // listTasks returns the IDs of the tasks whose desired status is RUNNING.
@@ -158,7 +167,7 @@ func (c *client) describeHosts(ctx context.Context, arns []string) (map[string]s
 	for _, host := range out.ContainerInstances {
 		ids = append(ids, aws.ToString(host.Ec2InstanceId))
 	}
-	machines, err := awspoll.DescribeMachines(ctx, c.ec2, ids)
+	machines, err := c.ec2.Machines(ctx, ids)
 	if err != nil {
 		return nil, err
 	}
