@@ -111,10 +111,12 @@ func run(t testing.TB, address *url.URL) {
 }
 
 func config(endpoint, keyID, secret string) aws.Config {
-	return aws.Config{Region: Region, BaseEndpoint: &endpoint,
+	return aws.Config{
+		Region: Region, BaseEndpoint: &endpoint,
 		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 			return aws.Credentials{AccessKeyID: keyID, SecretAccessKey: secret}, nil
-		})}
+		}),
+	}
 }
 
 func (m *Moto) createUser(t testing.TB, name, endpoint string) aws.Config {
