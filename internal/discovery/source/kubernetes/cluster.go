@@ -54,6 +54,7 @@ func newCluster(r orchestrator.Reporter) *cluster {
 
 // replace applies and reports a complete listing.
 func (c *cluster) replace(listing []change) {
+	first := c.pods == nil
 	c.slices, c.slicesOf, c.pods = map[types.NamespacedName]*slice{}, map[types.NamespacedName][]*slice{}, map[types.UID]*pod{}
 	c.listed = map[types.NamespacedName]bool{}
 	for _, apply := range listing {
@@ -65,6 +66,9 @@ func (c *cluster) replace(listing []change) {
 		}
 	}
 	c.listed = nil
+	if first {
+		c.resume(c.reporter.Registered())
+	}
 	clear(c.dirty)
 	all := make(map[string]orchestrator.Service, len(c.groups))
 	for name, g := range c.groups {
@@ -73,6 +77,54 @@ func (c *cluster) replace(listing []change) {
 		}
 	}
 	c.reporter.Replace(all)
+}
+
+// resume recovers an earlier leader's decisions from the instances that it registered: the namespace
+// that has each name, and the last valid annotations of Services whose annotations are invalid.
+func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
+	type location struct{ namespace, address string }
+	names := map[location][]string{}
+	for name, instances := range registered {
+		for _, in := range instances {
+			at := location{namespaceOf(in), in.Address}
+			names[at] = append(names[at], name)
+		}
+	}
+	lastValid := func(s *service) (name, port string) {
+		for _, sl := range c.slicesOf[s.key] {
+			for _, e := range sl.endpoints {
+				for _, p := range sl.ports {
+					for _, name := range names[location{s.key.Namespace, netip.AddrPortFrom(e.ip, p.number).String()}] {
+						if s.name == "" || s.name == name {
+							return name, p.name
+						}
+					}
+				}
+			}
+		}
+		return "", ""
+	}
+	for key, s := range c.services {
+		if s.problem == nil {
+			continue
+		}
+		if name, port := lastValid(s); name != "" {
+			resumed := *s
+			resumed.name, resumed.port = name, port
+			c.setService(key, nil)
+			c.setService(key, &resumed)
+		}
+	}
+	for name, instances := range registered {
+		if g := c.groups[name]; g != nil && len(instances) > 0 {
+			g.namespace = namespaceOf(instances[0])
+		}
+	}
+}
+
+func namespaceOf(in orchestrator.Instance) string {
+	namespace, _, _ := strings.Cut(in.Name, "/")
+	return namespace
 }
 
 // flush reports the services that changes have affected.

@@ -22,6 +22,7 @@ import (
 const (
 	serviceAnnotation = "fairlead.dev/service"
 	portAnnotation    = "fairlead.dev/port"
+	noPort            = "?" // not a valid port name
 )
 
 // change stores or deletes one object. It holds only the fields that discovery needs.
@@ -85,12 +86,18 @@ func trimService(o *corev1.Service) *service {
 		return s
 	}
 	s.name = name
-	s.port, s.problem = selectPort(o, s.key)
+	if s.port, s.problem = selectPort(o, s.key); s.problem != nil {
+		s.port = noPort
+	}
 	return s
 }
 
 func selectPort(o *corev1.Service, key types.NamespacedName) (string, error) {
 	var names []string
+	remedy := annotateCommand(key, portAnnotation+"=PORT")
+	if o.Spec.Type == corev1.ServiceTypeExternalName {
+		return "", remote.Errorf(remote.Misconfigured, "remove the annotation, and register the address as a static endpoint", "a Service of type ExternalName has no endpoints")
+	}
 	want, explicit := o.Annotations[portAnnotation]
 	for _, p := range o.Spec.Ports {
 		if cmp.Or(p.Protocol, corev1.ProtocolTCP) != corev1.ProtocolTCP {
@@ -104,10 +111,7 @@ func selectPort(o *corev1.Service, key types.NamespacedName) (string, error) {
 			want = p.Name
 		}
 	}
-	remedy := annotateCommand(key, portAnnotation+"=PORT")
 	switch {
-	case o.Spec.Type == corev1.ServiceTypeExternalName:
-		return "", remote.Errorf(remote.Misconfigured, "remove the annotation, and register the address as a static endpoint", "a Service of type ExternalName has no endpoints")
 	case len(names) == 0:
 		return "", remote.Errorf(remote.Misconfigured, "add a TCP port to the Service", "the Service has no TCP port")
 	case explicit:

@@ -31,6 +31,9 @@ type Reporter interface {
 	// SetProblem records a fault that affects only subject, such as a Service with an invalid
 	// annotation. A nil err clears it.
 	SetProblem(subject string, err error)
+	// Registered returns the Name and Address of the source's registered instances, by service. Before
+	// the first Replace, they are those that an earlier leader or provider reported.
+	Registered() map[string][]Instance
 	// RelistRequested receives a value when a mass removal needs confirmation. The provider should
 	// then fetch a new listing from the orchestrator, not from a cache, and call Replace.
 	RelistRequested() <-chan struct{}

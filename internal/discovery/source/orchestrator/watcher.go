@@ -198,6 +198,16 @@ func (r *reporter) setProblem(subject string, err error) {
 	r.watcher.problems[subject] = p
 }
 
+func (r *reporter) Registered() map[string][]Instance {
+	byService := map[string][]Instance{}
+	for _, x := range r.term.sink.Instances() {
+		if SourceOf(x) == r.watcher.name {
+			byService[x.Service] = append(byService[x.Service], Instance{Name: x.Name, Address: x.Address})
+		}
+	}
+	return byService
+}
+
 func (r *reporter) RelistRequested() <-chan struct{} { return r.watcher.relist }
 
 func (r *reporter) AwaitWithdrawal(ctx context.Context, workload string) error {
