@@ -48,6 +48,8 @@ var benchmarks = []benchmark{
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
+	{"kubewithdraw", "an EndpointSlice change to a client's acknowledgement", benchKubeWithdrawal},
+	{"kubesync", "initial sync of a Kubernetes cluster compared with an informer", benchKubeSync},
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"commits", "store commit throughput", benchStoreCommits},
 }

@@ -13,7 +13,7 @@ cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_ser
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
-  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver "${containers[@]}") ;;
+  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/kubernetes"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -12,6 +13,7 @@ import (
 func newProvider(spec *pb.SourceSpec, log *slog.Logger) (orchestrator.Provider, error) {
 	switch spec.GetType().(type) {
 	case *pb.SourceSpec_Kubernetes:
+		return kubernetes.New(spec.GetKubernetes(), log)
 
 	case *pb.SourceSpec_Ecs:
 
