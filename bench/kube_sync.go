@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net/http"
 	"regexp"
 	"runtime"
@@ -94,9 +95,16 @@ func (b *bench) measureKubeSync(ctx context.Context, k *kubeCluster, s *syncSeri
 	if err := sleep(ctx, idleFor); err != nil {
 		return err
 	}
-	after, err := c.liveHeap()
+	after := int64(math.MaxInt64)
+	for range 5 { // a sample also counts whatever probes allocate during the collection
+		heap, err := c.liveHeap()
+		if err != nil {
+			return err
+		}
+		after = min(after, heap)
+	}
 	s.add(elapsed, after-before, k.pods())
-	return err
+	return nil
 }
 
 // liveHeap returns the size of the heap after a garbage collection.

@@ -8,6 +8,10 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +20,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
+
+// followKubernetesHowTo creates the documented account, and returns the path of its kubeconfig.
+func followKubernetesHowTo(t *testing.T, k *kubetest.Cluster) string {
+	howto, err := os.ReadFile("../docs/howto/kubernetes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```.*?```sh\n(.*?)```").FindStringSubmatch(string(howto))
+	k.Apply(blocks[1])
+	cmd := exec.Command("sh", "-ec", blocks[2])
+	cmd.Dir = t.TempDir()
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+k.Kubeconfig, "HOME="+cmd.Dir)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return filepath.Join(cmd.Dir, "prod-1.kubeconfig")
+}
 
 func TestKubernetes_AdoptsAService(t *testing.T) {
 	if !netns.Enter(t) {
@@ -69,7 +90,8 @@ func TestKubernetes_AdoptsAService(t *testing.T) {
 		eventually(t, "source list shows "+reason, func() bool { return strings.Contains(w.must("source", "list").stdout, reason) })
 	}
 
-	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", k.Kubeconfig)
+	kubeconfig := followKubernetesHowTo(t, k)
+	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", kubeconfig)
 	k.Kubectl("annotate", "service", "payments", "fairlead.dev/service=payments")
 	eventually(t, "the pods are listed", func() bool { return strings.Contains(w.run("instances", "payments").stdout, "default/payments-3") })
 	w.must("expose", "payments")
@@ -95,7 +117,7 @@ func TestKubernetes_AdoptsAService(t *testing.T) {
 	up.kill()
 	w.up("--dns", dns)
 	awaitServing(pods...)
-	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", k.Kubeconfig)
+	w.must("source", "add", "kubernetes", "prod-1", "--kubeconfig", kubeconfig)
 	awaitProblem("NameCollision")
 	k.Kubectl("annotate", "--overwrite", "service", "payments", "fairlead.dev/service=payments")
 	awaitServing(pods...)

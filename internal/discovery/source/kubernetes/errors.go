@@ -14,9 +14,9 @@ import (
 const remedyConfig = "check the source's kubeconfig with: kubectl --kubeconfig FILE get services"
 
 // classify adds a reason and a remedy to a failed request.
-func classify(err error) error {
-	if _, ok := errors.AsType[*remote.Error](err); ok {
-		return err
+func classify(err error) *remote.Error {
+	if e, ok := errors.AsType[*remote.Error](err); ok {
+		return e
 	}
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	e := &remote.Error{Err: err}
