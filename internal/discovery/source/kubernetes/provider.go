@@ -71,23 +71,26 @@ func (p *provider) MaxLag() time.Duration { return pingInterval + requestTimeout
 func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 	state := newCluster(r)
 	backoff := retry.Backoff{Initial: 200 * time.Millisecond, Max: maxRetryDelay}
+	reconnect := retry.Backoff{Initial: backoff.Initial, Max: maxReconnectDelay}
 	for {
-		err := p.listAndWatch(ctx, state, r, backoff.Reset)
+		start := time.Now()
+		err := p.listAndWatch(ctx, state, r, func() { backoff.Reset(); reconnect.Reset() })
 		if ctx.Err() != nil {
 			return
 		}
 		if errors.Is(err, errRelist) {
 			continue
 		}
-		delay := backoff.Next()
+		failure, delays := classify(err), &backoff
+		if failure.Reason == remote.Unreachable && (isDialError(err) || time.Since(start) < time.Second) {
+			delays = &reconnect
+		}
+		delay := delays.Next()
 		// An expired resource version is routine after an API server's restart.
 		if expired := apierrors.IsResourceExpired(err) || apierrors.IsGone(err); expired && delay < time.Second {
 			p.log.Debug("listing the cluster again", "error", err)
 		} else {
-			r.Fail(classify(err))
-		}
-		if isDialError(err) {
-			delay = min(delay, maxReconnectDelay)
+			r.Fail(failure)
 		}
 		if !retry.Sleep(ctx, retry.EqualJitter(delay)) {
 			return
