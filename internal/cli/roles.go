@@ -86,6 +86,7 @@ func wrapUnavailable(err error) error {
 type upCmd struct {
 	instanceFlags
 	storeFlag
+	bucketFlags
 	minReadyFlag
 	artifactsFlag
 	registryFlag
@@ -111,7 +112,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
@@ -127,6 +128,7 @@ func (f secretKeyFlags) secretKey() options.SecretKey {
 
 type controlCmd struct {
 	storeFlag
+	bucketFlags
 	minReadyFlag
 	artifactsFlag
 	registryFlag
@@ -134,7 +136,6 @@ type controlCmd struct {
 	reconnectFlag
 	regionFlag
 	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
-	Bucket    string `name:"bucket" placeholder:"DIR" help:"Artifact directory, shared by all replicas. Default: bucket/ in the data directory."`
 	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways. Default: the listen address."`
 	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
 	Ops       string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
@@ -144,7 +145,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

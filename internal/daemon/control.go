@@ -23,7 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
@@ -46,7 +46,7 @@ type controlRole struct {
 	keys        *identity.Keystore
 	keyring     *keyring.Keyring
 	store       store.Store
-	bucket      *dir.Bucket
+	bucket      bucket.Bucket
 	hosts       *hostrpc.Server
 	gateways    *routestream.Server
 	elector     *leader.Elector
@@ -86,6 +86,9 @@ func openControl(ctx context.Context, p *process, opts options.ControlPlane, api
 
 // open locks the replica's directory and opens its store, CA, identity and artifact storage.
 func (c *controlRole) open(ctx context.Context, apiAddr string) error {
+	if err := c.openS3Bucket(ctx); err != nil {
+		return err
+	}
 	// The lock protects everything opened below.
 	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
 	if err != nil {
@@ -111,11 +114,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if err := c.openKeyring(ctx); err != nil {
 		return err
 	}
-	if err := c.openBucket(); err != nil {
-		return err
-	}
-	c.closers = append(c.closers, c.bucket.Close)
-	return nil
+	return c.openDirBucket()
 }
 
 // hasSharedStore reports whether the store is PostgreSQL, which other replicas may also be using.
@@ -136,18 +135,6 @@ func (c *controlRole) logKeyError(ctx context.Context) {
 	if err := c.keyring.Check(ctx); errors.Is(err, errcode.NeedsOperator) {
 		c.p.log.Error("secrets and ACME are unavailable on this replica", "error", err, "hint", errcode.HintOf(err))
 	}
-}
-
-func (c *controlRole) openBucket() error {
-	open := dir.Open
-	if c.hasSharedStore() {
-		open = dir.OpenShared
-	}
-	var err error
-	if c.bucket, err = open(cmp.Or(c.opts.Bucket, filepath.Join(c.p.Data, dirBucket))); err == nil {
-		c.bucket.Log = c.p.log.With("component", "bucket")
-	}
-	return err
 }
 
 // resign gives up leadership but keeps serving. The next leader resumes unfinished operations. It is

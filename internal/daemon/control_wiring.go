@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -99,8 +100,8 @@ func (c *controlRole) wireComponents() {
 		CheckPort: checkTCPConnect, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
-		Region: c.opts.Region,
-		Store:  c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
+		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention),
+		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -150,7 +151,6 @@ func (c *controlRole) wireComponents() {
 		TLS:       func() *tls.Config { return c.keys.ClientTLS(identity.Control) },
 	})
 	c.p.ops.AddCheck("control", func() error { return standby.Ready(c.elector) })
-	c.p.ops.AddCheck("artifacts", c.bucket.Health)
 	if st, ok := c.store.(interface{ Health() error }); ok {
 		c.p.ops.AddCheck("store", st.Health)
 	}

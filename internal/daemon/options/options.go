@@ -35,11 +35,21 @@ type SecretKey struct {
 	Replace bool   // use File even if the store records another key
 }
 
+// Retention limits the history and evidence in the bucket.
+type Retention struct {
+	History          time.Duration // zero means five years
+	Evidence         time.Duration // zero means seven days
+	MaxEvidenceBytes int64         // zero means no limit
+}
+
 // ControlPlane contains the options shared by `fairlead up` and `fairlead control`.
 type ControlPlane struct {
 	Store  string // PostgreSQL URL; empty selects SQLite
 	CADir  string // empty selects a subdirectory of the data directory
-	Bucket string // artifact storage; empty selects a subdirectory of the data directory
+	Bucket string // a directory or an s3:// URL; empty selects a subdirectory of the data directory
+	// HistoryLock is the S3 Object Lock mode: auto (the default), off, governance or compliance.
+	HistoryLock string
+	Retention   Retention
 	// Advertise is the API address given to other processes. It defaults to the listen address.
 	Advertise string
 	// ReplaceCA allows this replica's CA to replace the one recorded in the store.

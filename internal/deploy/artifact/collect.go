@@ -42,7 +42,7 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 	if err != nil {
 		return c, err
 	}
-	blobs, err := s.Bucket.List(ctx, artifactPrefix)
+	blobs, err := s.Bucket.List(ctx, artifactPrefix, "")
 	if err != nil {
 		return c, fmt.Errorf("cannot list artifacts: %w", err)
 	}

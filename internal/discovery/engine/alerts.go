@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -43,6 +44,7 @@ const (
 	ReasonAllProbersUnreachable alert.Reason = "AllProbersUnreachable"
 	ReasonProbersAtCapacity     alert.Reason = "ProbersAtCapacity"
 	ReasonBucketUnavailable     alert.Reason = "BucketUnavailable"
+	ReasonEvidenceLimitReached  alert.Reason = "EvidenceLimitReached"
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
 )
 
@@ -163,8 +165,15 @@ func (e *Engine) Alerts() (out []alert.Alert) {
 			out = append(out, alert.New(ReasonBucketUnavailable,
 				"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
 					"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
-					"Check that the bucket is writable and has free space.",
-				d, err, t.archiver.Evidence.PendingTicks(), t.archiver.Evidence.DroppedTicks(), t.records.StoredCount()))
+					"To fix it, {remedy}.",
+				d, err, t.archiver.Evidence.PendingTicks(), t.archiver.Evidence.DroppedTicks(), t.records.StoredCount(),
+				cmp.Or(errcode.HintOf(err), "check that the bucket is writable and has free space")))
+		}
+		if usage, _ := t.archiver.Evidence.Usage(); usage.Shortened {
+			out = append(out, alert.New(ReasonEvidenceLimitReached,
+				"Only {retained} of health data is kept instead of {configured}, because it reached the limit of {limit} MiB. "+
+					"Increase --max-evidence or reduce --evidence-retention.",
+				time.Duration(usage.Ticks)*time.Second, e.cfg.Retention.Evidence, e.cfg.Retention.MaxEvidenceBytes>>20))
 		}
 		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
 			out = append(out, alert.New(ReasonViewUpdatesDelayed,

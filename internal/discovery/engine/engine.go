@@ -121,6 +121,8 @@ type Config struct {
 	Region string
 	Store  store.Store
 	Bucket bucket.Bucket
+	// Retention limits the history and evidence in Bucket.
+	Retention history.Retention
 	// Sources returns the sources of instances for a leadership term.
 	Sources func(Leader) []source.Source
 	// Publisher sends views to subscribed clients. It may be nil.
@@ -160,7 +162,7 @@ func New(cfg Config) *Engine {
 	if cfg.Acks == nil {
 		cfg.Acks = noopPublisher{}
 	}
-	cfg.Bucket = history.BoundedBucket(cfg.Bucket)
+	cfg.Bucket, cfg.Retention = history.BoundedBucket(cfg.Bucket), cfg.Retention.WithDefaults()
 	e := &Engine{cfg: cfg, log: cfg.Logger}
 	if cfg.Metrics != nil {
 		e.ejectionLatency = newEjectionLatencyHistogram(cfg.Metrics)

@@ -410,10 +410,10 @@ func (b *fakeBucket) Stat(context.Context, string) (i bucket.Info, err error) {
 	return i, bucket.ErrNotFound
 }
 
-func (b *fakeBucket) List(_ context.Context, prefix string) (all []bucket.Info, err error) {
+func (b *fakeBucket) List(_ context.Context, prefix, after string) (all []bucket.Info, err error) {
 	err = b.use(func() error {
 		for _, name := range slices.Sorted(maps.Keys(b.objects)) {
-			if strings.HasPrefix(name, prefix) {
+			if strings.HasPrefix(name, prefix) && name > after {
 				all = append(all, bucket.Info{Name: name, Size: int64(len(b.objects[name]))})
 			}
 		}

@@ -67,12 +67,12 @@ func TestHistory_TrimmedOnlyAfterArchiving(t *testing.T) {
 		if n := len(r.fullHistory()); n < retained+20 {
 			t.Errorf("%d transitions in total, want at least %d + 20", n, retained)
 		}
-		parts, err := r.bucket.List(context.Background(), history.ArchivePrefix)
+		parts, err := r.bucket.List(context.Background(), history.ArchivePrefix, "")
 		if err != nil || len(parts) == 0 {
 			t.Fatalf("parts: %v %v", parts, err)
 		}
 		for _, p := range parts {
-			if until, retained := bucket.RetainedUntil(p.Name); !retained || until.Before(time.Now().AddDate(history.RetentionYears, 0, 0)) {
+			if until, retained := bucket.RetainedUntil(p.Name); !retained || until.Before(time.Now().AddDate(5, 0, 0)) {
 				t.Errorf("%s is not retained for five years", p.Name)
 			}
 		}
@@ -99,7 +99,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 		if d := cmp.Diff(all, r.fullHistory()); d != "" {
 			t.Error(d)
 		}
-		if parts, _ := r.bucket.List(context.Background(), history.ArchivePrefix); len(parts) != 1 {
+		if parts, _ := r.bucket.List(context.Background(), history.ArchivePrefix, ""); len(parts) != 1 {
 			t.Errorf("archive has %d parts, want 1", len(parts))
 		}
 	})

@@ -128,6 +128,9 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	unarchivedDesc := c.Desc("unarchived_transitions", "Instance health changes in the store that are not archived to the bucket yet.")
 	unavailableDesc := c.Desc("bucket_unavailable_seconds", "How long writes to the bucket have been failing, or 0.")
 	pendingTicksDesc := c.Desc("unarchived_ticks", "Seconds of health data not written to the storage bucket yet.")
+	evidenceBytesDesc := c.Desc("evidence_bytes", "Size of the health data in the bucket, as of the last cleanup.")
+	evidenceAgeDesc := c.Desc("evidence_retained_seconds", "Period that the health data in the bucket covers, as of the last cleanup.")
+	shortenedDesc := c.Desc("evidence_retention_shortened", "1 if the size limit has deleted health data that is within the retention period.")
 	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
@@ -145,6 +148,15 @@ func newStateCollector(e *Engine) prometheus.Collector {
 		}
 		out.Gauge(unarchivedDesc, float64(t.records.StoredCount()))
 		out.Gauge(pendingTicksDesc, float64(t.archiver.Evidence.PendingTicks()))
+		if usage, known := t.archiver.Evidence.Usage(); known {
+			shortened := 0.0
+			if usage.Shortened {
+				shortened = 1
+			}
+			out.Gauge(evidenceBytesDesc, float64(usage.Bytes))
+			out.Gauge(evidenceAgeDesc, float64(usage.Ticks))
+			out.Gauge(shortenedDesc, shortened)
+		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		outage, _ := t.archiver.BucketOutage()

@@ -111,7 +111,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 func (ls *leaderState) newArchiver() *history.Archiver {
 	cfg := ls.engine.cfg
 	return &history.Archiver{
-		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: ls.records,
+		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: ls.records, Retention: cfg.Retention,
 		Evidence: evidence.NewArchive(cfg.Bucket, ls.leader.Epoch().Incarnation),
 		Log:      ls.log, Epoch: ls.leader.Epoch, Now: cfg.Now, Orphans: ls.orphanedSettingsDeletes,
 		Tick: func() int64 {
@@ -269,7 +269,7 @@ func (ls *leaderState) loadEvidence(ctx context.Context, oldestStateTick, lastVe
 	defer cancel()
 	lastCtx, cancelLast := context.WithTimeout(loadCtx, bucketResponseTimeout)
 	defer cancelLast()
-	newest, err := ls.archiver.Evidence.LastTick(lastCtx)
+	newest, err := ls.archiver.Evidence.LastTick(lastCtx, ls.engine.cfg.Now().Unix())
 	lastUsedTick = max(lastVerdictTick, newest)
 	if lastUsedTick == 0 || err != nil { // tick numbers never exceed Unix time
 		lastUsedTick = max(lastUsedTick, ls.engine.cfg.Now().Unix())

@@ -9,8 +9,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // Archive stores evidence in object storage, several ticks to a file, and reads it back. While
@@ -18,6 +20,9 @@ import (
 type Archive struct {
 	bucket bucket.Bucket
 	prefix string
+
+	usage           atomic.Pointer[Usage]
+	lastDeletedTick int64 // used only by Trim
 
 	mu           sync.Mutex
 	pending      []Tick
@@ -30,6 +35,9 @@ const (
 	// TicksPerFlush is how many ticks of evidence an Archive collects before a write is due.
 	TicksPerFlush   = 30
 	maxPendingTicks = 600 // limit of the Archive's buffer
+	// maxFileSpanTicks bounds the tick numbers in one file, generously, because they can have gaps.
+	maxFileSpanTicks = 6 * maxPendingTicks
+	concurrentReads  = 8 // hides the latency of S3
 )
 
 // NewArchive returns an Archive that keeps its files in b, under a prefix for the given store ID.
@@ -142,43 +150,74 @@ type LoadResult struct {
 	LastTick int64
 }
 
-// LastTick returns the highest tick number in the archive's files, or 0 if there are no files.
-func (a *Archive) LastTick(ctx context.Context) (last int64, err error) {
-	list, err := a.bucket.List(ctx, a.prefix)
+// file is an archive file and the ticks that it covers.
+type file struct {
+	bucket.Info
+	firstTick, lastTick int64
+}
+
+// filesFrom returns the files that start at firstTick or later, oldest first.
+func (a *Archive) filesFrom(ctx context.Context, firstTick int64) (files []file, _ error) {
+	list, err := a.bucket.List(ctx, a.prefix, fmt.Sprintf("%s%020d", a.prefix, max(firstTick, 0)))
 	if err != nil {
-		return 0, fmt.Errorf("cannot list health data files: %w", err)
+		return nil, fmt.Errorf("cannot list health data files: %w", err)
 	}
 	for _, info := range list {
-		if _, at, ok := parseArchiveFileName(info.Name, a.prefix); ok {
-			last = max(last, at)
+		if first, last, ok := parseArchiveFileName(info.Name, a.prefix); ok {
+			files = append(files, file{info, first, last})
 		}
 	}
-	return last, nil
+	return files, nil
+}
+
+// LastTick returns the highest tick number in the archive's files, or 0 if there are no files. It
+// searches backwards from nearTick, because listing a week of files in S3 takes several seconds.
+func (a *Archive) LastTick(ctx context.Context, nearTick int64) (last int64, err error) {
+	for _, from := range []int64{nearTick - 6*3600, nearTick - 48*3600, 0} {
+		files, err := a.filesFrom(ctx, from)
+		for _, f := range files {
+			last = max(last, f.lastTick)
+		}
+		if err != nil || last > 0 {
+			return last, err
+		}
+	}
+	return 0, nil
+}
+
+// readSince calls visit, oldest first, for each readable file with evidence newer than cutoffTick. It
+// returns the highest tick number in those files' names.
+func (a *Archive) readSince(ctx context.Context, cutoffTick int64, visit func(*Segment)) (lastTick int64, _ error) {
+	files, err := a.filesFrom(ctx, cutoffTick-maxFileSpanTicks)
+	files = slices.DeleteFunc(files, func(f file) bool { return f.lastTick <= cutoffTick })
+	errs := []error{err}
+	for batch := range slices.Chunk(files, concurrentReads) {
+		segments, failures := make([]*Segment, len(batch)), make([]error, len(batch))
+		var reads sync.WaitGroup
+		for i, f := range batch {
+			lastTick = max(lastTick, f.lastTick)
+			reads.Go(func() { segments[i], failures[i] = a.read(ctx, f.Name) })
+		}
+		reads.Wait()
+		for _, s := range segments {
+			if s != nil {
+				visit(s)
+			}
+		}
+		err := errors.Join(failures...)
+		if errs = append(errs, err); ctx.Err() != nil || errors.Is(err, errcode.Unavailable) {
+			errs = append(errs, ctx.Err())
+			break
+		}
+	}
+	return lastTick, errors.Join(errs...)
 }
 
 // Load returns the stored evidence that is newer than cutoffTick. If some files are unreadable, it
 // returns the rest along with an error.
-func (a *Archive) Load(ctx context.Context, cutoffTick int64) (LoadResult, error) {
-	out := LoadResult{Instances: map[uint32]InstanceRef{}}
-	list, err := a.bucket.List(ctx, a.prefix)
-	if err != nil {
-		return out, fmt.Errorf("cannot list health data files: %w", err)
-	}
-	var errs []error
-	for _, info := range list {
-		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
-		if !ok {
-			continue
-		}
-		out.LastTick = max(out.LastTick, last)
-		if last <= cutoffTick {
-			continue
-		}
-		s, err := a.read(ctx, info.Name)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
+func (a *Archive) Load(ctx context.Context, cutoffTick int64) (out LoadResult, err error) {
+	out.Instances = map[uint32]InstanceRef{}
+	out.LastTick, err = a.readSince(ctx, cutoffTick, func(s *Segment) {
 		for _, n := range s.Instances {
 			out.Instances[n.NumericID] = n
 		}
@@ -187,8 +226,8 @@ func (a *Archive) Load(ctx context.Context, cutoffTick int64) (LoadResult, error
 				out.Ticks = append(out.Ticks, t)
 			}
 		}
-	}
-	return out, errors.Join(errs...)
+	})
+	return out, err
 }
 
 func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
@@ -204,27 +243,44 @@ func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
 	return s, nil
 }
 
-// Trim deletes the files whose evidence is all older than cutoffTick. It then deletes more files,
-// oldest first, until no more than maxBytes are left.
+// Usage describes the stored evidence as of the last [Archive.Trim].
+type Usage struct {
+	Bytes int64
+	Ticks int64 // from the oldest stored tick to the newest
+	// Shortened reports that the size limit has deleted evidence that is within the retention period.
+	Shortened bool
+}
+
+// Usage returns the result of the last successful Trim, or false if there has been none.
+func (a *Archive) Usage() (Usage, bool) {
+	if u := a.usage.Load(); u != nil {
+		return *u, true
+	}
+	return Usage{}, false
+}
+
+// Trim deletes the files whose evidence is all older than cutoffTick. Unless maxBytes is zero, it then
+// deletes more files, oldest first, until no more than maxBytes are left. Calls must not overlap.
 func (a *Archive) Trim(ctx context.Context, cutoffTick, maxBytes int64) error {
-	list, err := a.bucket.List(ctx, a.prefix)
+	files, err := a.filesFrom(ctx, 0)
 	if err != nil {
-		return fmt.Errorf("cannot list health data files: %w", err)
+		return err
 	}
-	size := int64(0)
-	for _, info := range list {
-		size += info.Size
+	var u Usage
+	for _, f := range files {
+		u.Bytes += f.Size
 	}
-	for _, info := range list { // sorted by name, so oldest first
-		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
-		if !ok || last >= cutoffTick && size <= maxBytes {
-			continue
-		}
-		if err := a.bucket.Delete(ctx, info.Name); err != nil {
+	for len(files) > 0 && (files[0].lastTick < cutoffTick || maxBytes > 0 && u.Bytes > maxBytes) {
+		if err := a.bucket.Delete(ctx, files[0].Name); err != nil {
 			return fmt.Errorf("cannot delete old health data: %w", err)
 		}
-		size -= info.Size
+		u.Bytes, a.lastDeletedTick, files = u.Bytes-files[0].Size, files[0].lastTick, files[1:]
 	}
+	if len(files) > 0 {
+		u.Ticks = files[len(files)-1].lastTick - files[0].firstTick + 1
+	}
+	u.Shortened = a.lastDeletedTick > 0 && a.lastDeletedTick >= cutoffTick
+	a.usage.Store(&u)
 	return nil
 }
 
@@ -235,28 +291,12 @@ func (a *Archive) LoadService(ctx context.Context, cutoffTick int64, service str
 	a.mu.Lock()
 	waiting, instances := slices.Clone(a.pending), a.instancesIn(a.pending)
 	a.mu.Unlock()
-	list, err := a.bucket.List(ctx, a.prefix)
-	if err != nil {
-		err = fmt.Errorf("cannot list health data files: %w", err)
-	}
-	errs := []error{err}
-	for _, info := range list {
-		_, last, ok := parseArchiveFileName(info.Name, a.prefix)
-		if !ok || last <= cutoffTick {
-			continue
-		}
-		s, err := a.read(ctx, info.Name)
-		if ctx.Err() != nil {
-			return out, ctx.Err()
-		}
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		out.appendTicks(s.Ticks, s.Instances, cutoffTick, service)
+	_, err := a.readSince(ctx, cutoffTick, func(s *Segment) { out.appendTicks(s.Ticks, s.Instances, cutoffTick, service) })
+	if ctx.Err() != nil {
+		return out, ctx.Err()
 	}
 	out.appendTicks(waiting, instances, max(cutoffTick, out.LastTick), service)
-	return out, errors.Join(errs...)
+	return out, err
 }
 
 // appendTicks adds one service's evidence from the ticks newer than cutoffTick. It finds the

@@ -145,14 +145,14 @@ func TestArchive_TrimsByAgeAndSize(t *testing.T) {
 	if err := k.Trim(t.Context(), 61, 1<<30); err != nil {
 		t.Fatal(err)
 	}
-	list, err := b.List(t.Context(), "evidence/i/")
+	list, err := b.List(t.Context(), "evidence/i/", "")
 	if err != nil || len(list) != 3 {
 		t.Fatalf("by age: %d segments are left, %v; want 3", len(list), err)
 	}
 	if err := k.Trim(t.Context(), 0, list[1].Size+list[2].Size); err != nil {
 		t.Fatal(err)
 	}
-	if list, err = b.List(t.Context(), "evidence/i/"); err != nil || len(list) != 2 || list[0].Name != archiveFileName("evidence/i/", 91, 120) {
+	if list, err = b.List(t.Context(), "evidence/i/", ""); err != nil || len(list) != 2 || list[0].Name != archiveFileName("evidence/i/", 91, 120) {
 		t.Errorf("by size: %v, %v; want the two newest", list, err)
 	}
 }

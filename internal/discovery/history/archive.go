@@ -17,15 +17,15 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
-
-// RetentionYears is how long archived history is retained.
-const RetentionYears = 5
 
 const (
 	ArchivePrefix = "history/"
 	archiveFormat = "fairlead-history-1"
 	maxFileBytes  = 256 << 20 // uncompressed
+	// listTimeout limits how long a bucket outage delays a query, which then returns the stored records.
+	listTimeout = 5 * time.Second
 )
 
 // Archive stores old health and policy changes in the bucket as immutable files. Each file belongs to
@@ -55,12 +55,12 @@ type archiveHeader struct {
 }
 
 // Write durably stores a service's documents as one archive file, sorted by time. docs must not be
-// empty. The file is retained for RetentionYears from now. Repeating a call creates no duplicate.
-func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocument, now time.Time) error {
+// empty. The file is retained until retainUntil. Repeating a call creates no duplicate.
+func (a Archive) Write(ctx context.Context, service string, docs []ArchivedDocument, retainUntil time.Time) error {
 	docs = slices.Clone(docs)
 	slices.SortStableFunc(docs, func(x, y ArchivedDocument) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
 	h := archiveHeader{
-		Format: archiveFormat, Service: service, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, RetainUntil: now.AddDate(RetentionYears, 0, 0),
+		Format: archiveFormat, Service: service, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, RetainUntil: retainUntil,
 	}
 	var lines bytes.Buffer
 	enc := json.NewEncoder(&lines)
@@ -98,7 +98,9 @@ func encodeFile(header archiveHeader, jsonLines []byte) ([]byte, error) {
 // Read calls visit with the documents in each of a service's archive files, newest file first, until
 // visit returns false. Unreadable files are skipped and reported in the error.
 func (a Archive) Read(ctx context.Context, service string, visit func([]ArchivedDocument) (more bool)) error {
-	list, err := a.bucket.List(ctx, ArchivePrefix+service+"/")
+	listCtx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	list, err := a.bucket.List(listCtx, ArchivePrefix+service+"/", "")
 	if err != nil {
 		return fmt.Errorf("cannot list archived history: %w", err)
 	}
@@ -108,6 +110,9 @@ func (a Archive) Read(ctx context.Context, service string, visit func([]Archived
 		docs, err := a.readFile(ctx, info.Name)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot read archived history %s: %w", info.Name, err))
+			if errors.Is(err, errcode.Unavailable) { // every other file would take as long to fail
+				break
+			}
 			continue
 		}
 		if !visit(docs) {
@@ -186,7 +191,7 @@ func (a Archive) readFile(ctx context.Context, name string) (docs []ArchivedDocu
 
 // Trim deletes the history files whose retention has expired.
 func (a Archive) Trim(ctx context.Context, now time.Time) error {
-	list, err := a.bucket.List(ctx, ArchivePrefix)
+	list, err := a.bucket.List(ctx, ArchivePrefix, "")
 	if err != nil {
 		return fmt.Errorf("cannot list archived history: %w", err)
 	}

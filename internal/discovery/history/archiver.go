@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,12 +29,26 @@ const (
 	archiveTrimInterval    = 6 * time.Hour // how often expired archive files are deleted
 )
 
-// Retention of evidence in the bucket.
+const evidenceTrimIntervalSeconds = 600
+
+// Default retention periods.
 const (
-	evidenceTrimIntervalSeconds = 600
-	evidenceRetentionSeconds    = 7 * 24 * 3600
-	maxEvidenceBytes            = 1 << 30
+	DefaultHistoryRetention  = (5*365 + 2) * 24 * time.Hour // five years, including leap days
+	DefaultEvidenceRetention = 7 * 24 * time.Hour
 )
+
+// Retention limits the history and evidence in the bucket.
+type Retention struct {
+	History          time.Duration // zero means DefaultHistoryRetention
+	Evidence         time.Duration // zero means DefaultEvidenceRetention
+	MaxEvidenceBytes int64         // zero means no limit
+}
+
+// WithDefaults replaces zero periods with their defaults.
+func (r Retention) WithDefaults() Retention {
+	r.History, r.Evidence = cmp.Or(r.History, DefaultHistoryRetention), cmp.Or(r.Evidence, DefaultEvidenceRetention)
+	return r
+}
 
 // Archiver moves old health records and evidence to the bucket in the background, so that a slow
 // bucket does not delay health decisions. All exported fields are required.
@@ -42,6 +57,7 @@ type Archiver struct {
 	Archive    Archive
 	Writer     *Writer
 	Evidence   *evidence.Archive
+	Retention  Retention
 	Log        *slog.Logger
 	Epoch      func() view.Epoch
 	Now        func() time.Time
@@ -51,33 +67,47 @@ type Archiver struct {
 	// service's name to the writes that would delete its settings.
 	Orphans func(servicesWithRecords []string) map[string][]store.Write
 
+	// Tracked separately, because locked history needs a permission that evidence does not.
+	historyWrites, evidenceWrites writeTracker
+}
+
+// BucketOutage returns how long writes to the bucket have been failing, and the last error.
+func (a *Archiver) BucketOutage() (time.Duration, error) {
+	d, err := a.evidenceWrites.outage()
+	if longer, historyErr := a.historyWrites.outage(); longer > d {
+		return longer, historyErr
+	}
+	return d, err
+}
+
+// writeTracker records for how long one kind of write to the bucket has been failing.
+type writeTracker struct {
 	mu           sync.Mutex
 	failingSince time.Time // zero while the bucket accepts writes
 	failure      error
 }
 
-// BucketOutage returns how long writes to the bucket have been failing, and the last error.
-func (a *Archiver) BucketOutage() (time.Duration, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.failingSince.IsZero() {
+func (w *writeTracker) outage() (time.Duration, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failingSince.IsZero() {
 		return 0, nil
 	}
-	return time.Since(a.failingSince), a.failure
+	return time.Since(w.failingSince), w.failure
 }
 
-// trackBucketWrite calls write and records whether it succeeded, for [Archiver.BucketOutage].
-func (a *Archiver) trackBucketWrite(write func() error) error {
-	a.mu.Lock()
-	if a.failingSince.IsZero() {
-		a.failingSince, a.failure = time.Now(), errors.New("no response") // in case the write hangs
+// track calls write and records whether it succeeded.
+func (w *writeTracker) track(write func() error) error {
+	w.mu.Lock()
+	if w.failingSince.IsZero() {
+		w.failingSince, w.failure = time.Now(), errors.New("no response") // in case the write hangs
 	}
-	a.mu.Unlock()
+	w.mu.Unlock()
 	err := write()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.failure = err; err == nil {
-		a.failingSince = time.Time{}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failure = err; err == nil {
+		w.failingSince = time.Time{}
 	}
 	return err
 }
@@ -188,7 +218,7 @@ func (a *Archiver) archive(ctx context.Context, service string, refs []recordRef
 	if err := a.Writer.commit(ctx, nil); err != nil { // verifies leadership
 		return err
 	}
-	if err := a.trackBucketWrite(func() error { return a.Archive.Write(ctx, service, docs, a.Now()) }); err != nil {
+	if err := a.historyWrites.track(func() error { return a.Archive.Write(ctx, service, docs, a.Now().Add(a.Retention.History)) }); err != nil {
 		return err
 	}
 	if err := a.Writer.commit(ctx, writes); err != nil {
@@ -228,8 +258,8 @@ func (a *Archiver) RunEvidenceFlusher(ctx context.Context, flushDue <-chan struc
 		}
 		a.flushEvidence(ctx)
 		if written%(evidenceTrimIntervalSeconds/evidence.TicksPerFlush) == 0 {
-			now := a.Tick()
-			if err := a.Evidence.Trim(ctx, now-evidenceRetentionSeconds, maxEvidenceBytes); err != nil && ctx.Err() == nil {
+			cutoff := a.Tick() - int64(a.Retention.Evidence/time.Second)
+			if err := a.Evidence.Trim(ctx, cutoff, a.Retention.MaxEvidenceBytes); err != nil && ctx.Err() == nil {
 				a.Log.Warn("cannot delete old health data", "error", err)
 			}
 		}
@@ -241,7 +271,7 @@ func (a *Archiver) RunEvidenceFlusher(ctx context.Context, flushDue <-chan struc
 func (a *Archiver) flushEvidence(ctx context.Context) {
 	err := a.Writer.commit(ctx, nil)
 	if err == nil {
-		err = a.trackBucketWrite(func() error { return a.Evidence.Flush(ctx) })
+		err = a.evidenceWrites.track(func() error { return a.Evidence.Flush(ctx) })
 	}
 	if err != nil {
 		a.Log.Warn("cannot write health data to the storage bucket", "error", err)

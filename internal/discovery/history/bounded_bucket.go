@@ -75,8 +75,8 @@ func (b boundedBucket) Stat(ctx context.Context, name string) (bucket.Info, erro
 	return callWithContext(ctx, b, func() (bucket.Info, error) { return b.Bucket.Stat(ctx, name) })
 }
 
-func (b boundedBucket) List(ctx context.Context, prefix string) ([]bucket.Info, error) {
-	return callWithContext(ctx, b, func() ([]bucket.Info, error) { return b.Bucket.List(ctx, prefix) })
+func (b boundedBucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
+	return callWithContext(ctx, b, func() ([]bucket.Info, error) { return b.Bucket.List(ctx, prefix, after) })
 }
 
 func (b boundedBucket) Delete(ctx context.Context, name string) error {

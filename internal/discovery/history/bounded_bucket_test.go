@@ -30,7 +30,7 @@ func TestBoundedBucket_LimitsHungCalls(t *testing.T) {
 		b := BoundedBucket(h)
 		for range 10 * maxBucketCalls {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			if _, err := b.List(ctx, ""); !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := b.List(ctx, "", ""); !errors.Is(err, context.DeadlineExceeded) {
 				t.Fatalf("List = %v, want DeadlineExceeded", err)
 			}
 			cancel()
@@ -40,7 +40,7 @@ func TestBoundedBucket_LimitsHungCalls(t *testing.T) {
 		}
 		close(h.release)
 		synctest.Wait()
-		if _, err := b.List(t.Context(), ""); err != nil {
+		if _, err := b.List(t.Context(), "", ""); err != nil {
 			t.Errorf("List after recovery: %v", err)
 		}
 	})

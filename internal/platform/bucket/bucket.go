@@ -28,8 +28,9 @@ type Bucket interface {
 	// Open returns the blob, or an error wrapping ErrNotFound.
 	Open(ctx context.Context, name string) (io.ReadCloser, Info, error)
 	Stat(ctx context.Context, name string) (Info, error)
-	// List returns the blobs whose name starts with prefix, ordered by name.
-	List(ctx context.Context, prefix string) ([]Info, error)
+	// List returns the blobs whose name starts with prefix and sorts after the given name, ordered by
+	// name. Either may be empty.
+	List(ctx context.Context, prefix, after string) ([]Info, error)
 	// Delete removes the blob, if it exists. It returns an error wrapping ErrRetained if the blob's
 	// retention date has not passed.
 	Delete(ctx context.Context, name string) error

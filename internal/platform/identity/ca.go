@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -59,7 +61,7 @@ func HasCA(dir string) (bool, error) {
 }
 
 // OpenCA opens or creates the CA in dir and locks the directory until Close. A second process gets
-// [fsutil.ErrLocked] unless both set Shared.
+// [fsutil.ErrLocked] unless both set Shared. A read-only directory is not locked.
 func OpenCA(dir string, opt CAOptions) (*CA, error) {
 	opt.TrustDomain = cmp.Or(opt.TrustDomain, DefaultTrustDomain)
 	if opt.Lifetime <= 0 {
@@ -76,6 +78,9 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 }
 
 func (ca *CA) open(dir string) error {
+	if isReadOnly(dir) {
+		return ca.loadReadOnly(dir)
+	}
 	if err := makePrivateDir(dir); err != nil {
 		return err
 	}
@@ -101,6 +106,41 @@ func (ca *CA) open(dir string) error {
 	return ca.loadCert(filepath.Join(dir, fileCACert))
 }
 
+// isReadOnly reports whether dir exists and this process cannot write to it.
+func isReadOnly(dir string) bool {
+	_, statErr := os.Stat(dir)
+	err := unix.Access(dir, unix.W_OK)
+	return statErr == nil && (errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES))
+}
+
+// loadReadOnly loads a CA that something else provides, such as a Kubernetes Secret. It needs no lock,
+// because it writes nothing. The key may be readable by its group, which is how Kubernetes grants
+// access to a user other than root. A missing certificate is derived from the key.
+func (ca *CA) loadReadOnly(dir string) error {
+	keyPath, certPath := filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)
+	info, err := os.Stat(keyPath)
+	if err != nil {
+		return fmt.Errorf("the directory is read-only, so it must contain an existing CA key: %w", err)
+	}
+	if mode := info.Mode().Perm(); mode&0o027 != 0 {
+		return fmt.Errorf("%s is accessible to other users (mode %04o): mount it with mode 0440 or 0400 (defaultMode in Kubernetes)", keyPath, mode)
+	}
+	content, err := os.ReadFile(keyPath)
+	if err == nil {
+		err = ca.parseKey(keyPath, content)
+	}
+	if err != nil {
+		return err
+	}
+	if content, err = os.ReadFile(certPath); err == nil {
+		return ca.parseCert(certPath, content)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		ca.cert, err = ca.selfSign()
+	}
+	return err
+}
+
 // loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
 // can leave a key without a certificate, which loadCert then recreates.
 func (ca *CA) loadKey(keyPath, certPath string) error {
@@ -115,6 +155,10 @@ func (ca *CA) loadKey(keyPath, certPath string) error {
 		ca.key, err = createKey(keyPath)
 		return err
 	}
+	return ca.parseKey(keyPath, content)
+}
+
+func (ca *CA) parseKey(keyPath string, content []byte) (err error) {
 	if ca.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("CA key %s is corrupt (%w): restore it from a backup, or move the directory away and join every role again with a new token", keyPath, err)
 	}
@@ -132,6 +176,10 @@ func (ca *CA) loadCert(path string) error {
 		}
 		return fsutil.WriteFile(path, credential.EncodeCerts(ca.cert))
 	}
+	return ca.parseCert(path, content)
+}
+
+func (ca *CA) parseCert(path string, content []byte) error {
 	certs, err := credential.ParseCerts(content)
 	if err == nil && (!certs[0].IsCA || !ca.key.Matches(certs[0])) {
 		err = errors.New("it does not match the CA key")

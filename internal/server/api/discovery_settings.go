@@ -148,7 +148,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 		since = req.Msg.GetSince().AsDuration()
 	}
 	if since < time.Second || since > maxReplayWindow {
-		return nil, errcode.New(errcode.Invalid, "use a duration between 1s and 168h; health data is retained for 7 days", "replay window %s is out of range", since)
+		return nil, errcode.New(errcode.Invalid, "use a duration between 1s and 168h", "replay window %s is out of range", since)
 	}
 	replay, err := a.diagnostics.ReplayContract(ctx, name, c, since)
 	if err != nil {

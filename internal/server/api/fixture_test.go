@@ -280,7 +280,7 @@ func (b *fakeBucket) Stat(ctx context.Context, name string) (bucket.Info, error)
 	return info, err
 }
 
-func (b *fakeBucket) List(_ context.Context, prefix string) ([]bucket.Info, error) {
+func (b *fakeBucket) List(_ context.Context, prefix, _ string) ([]bucket.Info, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var out []bucket.Info

@@ -170,7 +170,7 @@ func testFailedPut(t *testing.T, b bucket.Bucket) {
 	_, err := b.Put(ctx, "new", source, false)
 	wantError(t, err, context.Canceled)
 	wantContent(t, b, "a", "first")
-	list, err := b.List(t.Context(), "")
+	list, err := b.List(t.Context(), "", "")
 	if err != nil || len(list) != 1 {
 		t.Fatalf("List = %v, %v; want 1 blob", list, err)
 	}
@@ -181,7 +181,7 @@ type readerFunc func([]byte) (int, error)
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 func testList(t *testing.T, b bucket.Bucket) {
-	list, err := b.List(t.Context(), "")
+	list, err := b.List(t.Context(), "", "")
 	if err != nil || len(list) != 0 {
 		t.Fatalf("List of an empty bucket = %v, %v; want no blobs", list, err)
 	}
@@ -193,7 +193,7 @@ func testList(t *testing.T, b bucket.Bucket) {
 		"": names, "a": names[:7], "a/": names[2:6], "a/b": names[2:5], "a/b/": names[3:4], "a/b/c": names[3:4],
 		"ab": names[6:7], "b": names[7:8], "c": nil, "a/b/c/d": nil, "/": nil, "..": nil, "../": nil, "a/../": nil, "a//": nil,
 	} {
-		list, err := b.List(t.Context(), prefix)
+		list, err := b.List(t.Context(), prefix, "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -206,6 +206,11 @@ func testList(t *testing.T, b bucket.Bucket) {
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("List(%q) = %v, want %v", prefix, got, want)
+		}
+	}
+	for after, want := range map[string]int{"a": 4, "a/b": 3, "a/b/": 3, "a/bb": 2, "a/d": 0, "z": 0} {
+		if list, err := b.List(t.Context(), "a/", after); err != nil || len(list) != want {
+			t.Errorf("List after %q = %v, %v; want %d blobs", after, list, err, want)
 		}
 	}
 }
@@ -268,7 +273,7 @@ func testConcurrentReadsAndWrites(t *testing.T, b bucket.Bucket) {
 					t.Errorf("inconsistent read: got %d of %d bytes, error %v", len(got), info.Size, err)
 					return
 				}
-				list, err := b.List(t.Context(), "")
+				list, err := b.List(t.Context(), "", "")
 				if err != nil || !slices.ContainsFunc(list, func(i bucket.Info) bool { return i.Name == "shared" }) {
 					t.Errorf("List = %v, %v; want it to include the shared blob", list, err)
 				}
@@ -286,7 +291,7 @@ func testCanceledContext(t *testing.T, b bucket.Bucket) {
 	wantError(t, err, context.Canceled)
 	_, _, err = b.Open(ctx, "a")
 	wantError(t, err, context.Canceled)
-	_, err = b.List(ctx, "")
+	_, err = b.List(ctx, "", "")
 	wantError(t, err, context.Canceled)
 	wantError(t, b.Delete(ctx, "a"), context.Canceled)
 	wantContent(t, b, "a", "x")

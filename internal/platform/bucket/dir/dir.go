@@ -214,8 +214,8 @@ func wrapDiskFull(err error) error {
 }
 
 // List returns the blobs with the prefix. It skips directories that cannot contain a match.
-func (b *Bucket) List(ctx context.Context, prefix string) ([]bucket.Info, error) {
-	l := blobCollector{ctx: ctx, prefix: prefix}
+func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
+	l := blobCollector{ctx: ctx, prefix: prefix, after: after}
 	start := blobsDir
 	for _, part := range parentDirs(prefix) {
 		start = path.Join(start, dirPrefix+part)
@@ -245,6 +245,7 @@ func parentDirs(prefix string) []string {
 type blobCollector struct {
 	ctx    context.Context
 	prefix string
+	after  string
 	found  []bucket.Info
 }
 
@@ -263,7 +264,7 @@ func (c *blobCollector) visit(filePath string, d fs.DirEntry, err error) error {
 		return nil
 	}
 	n, ok := blobName(filePath)
-	if !ok || !strings.HasPrefix(n, c.prefix) {
+	if !ok || !strings.HasPrefix(n, c.prefix) || n <= c.after {
 		return nil
 	}
 	st, err := d.Info()

@@ -139,7 +139,7 @@ func TestPut_CrashLeavesOnlyCompleteBlobs(t *testing.T) {
 		if err != nil || len(left) != 0 {
 			t.Fatalf("left over: %v, %v", left, err)
 		}
-		list, err := b.List(t.Context(), "")
+		list, err := b.List(t.Context(), "", "")
 		if err != nil || len(list) < 3 {
 			t.Fatalf("%d blobs, %v", len(list), err)
 		}

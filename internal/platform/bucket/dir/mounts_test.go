@@ -50,7 +50,7 @@ func TestPut_FullDiskLeavesNoPartialBlob(t *testing.T) {
 			t.Fatalf("got %v, want %v", err, bucket.ErrFull)
 		}
 	}
-	list, err := b.List(t.Context(), "")
+	list, err := b.List(t.Context(), "", "")
 	if err != nil || len(list) != 1 {
 		t.Fatalf("List = %v, %v; want one blob", list, err)
 	}

@@ -71,7 +71,7 @@ func TestBucket_RecreatesLostDirectory(t *testing.T) {
 				t.Fatal(err)
 			}
 			// Other processes must find the blob at the original path.
-			list, err := mustOpen(t, root).List(t.Context(), "b/")
+			list, err := mustOpen(t, root).List(t.Context(), "b/", "")
 			if err != nil || len(list) != 1 {
 				t.Fatalf("List on a second bucket = %v, %v; want one blob", list, err)
 			}
@@ -83,7 +83,7 @@ func TestBucket_EveryMethodReopensDirectory(t *testing.T) {
 	for call, do := range map[string]func(ctx context.Context, b *dir.Bucket) error{
 		"open":   func(ctx context.Context, b *dir.Bucket) error { _, _, err := b.Open(ctx, "a"); return err },
 		"stat":   func(ctx context.Context, b *dir.Bucket) error { _, err := b.Stat(ctx, "a"); return err },
-		"list":   func(ctx context.Context, b *dir.Bucket) error { _, err := b.List(ctx, ""); return err },
+		"list":   func(ctx context.Context, b *dir.Bucket) error { _, err := b.List(ctx, "", ""); return err },
 		"delete": func(ctx context.Context, b *dir.Bucket) error { return b.Delete(ctx, "a") },
 		"health": func(_ context.Context, b *dir.Bucket) error { return b.Health() },
 	} {

@@ -105,6 +105,11 @@ func (db *database) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 // prepareSession enables timeouts and synchronous commits, and verifies that the connection reaches
 // the database that was originally opened.
 func (db *database) prepareSession(ctx context.Context, conn *pgx.Conn) error {
+	if db.incarnation == "" {
+		if err := db.checkPooler(ctx, conn); err != nil {
+			return err
+		}
+	}
 	if err := db.configureSession(ctx, conn); err != nil {
 		return fmt.Errorf("cannot prepare the session: %w", err)
 	}

@@ -96,6 +96,8 @@ func Diagnose(err error) error {
 	switch {
 	case errors.Is(err, dataformat.ErrIncompatible):
 		return errcode.Wrap(errcode.Invalid, "to keep this data, run the Fairlead binary that wrote it; otherwise choose an empty database with --store", err)
+	case errors.Is(err, ErrTransactionPooling):
+		return errcode.Wrap(errcode.Invalid, "set pool_mode=session for this database or user in PgBouncer, or connect to PostgreSQL directly; nothing was changed", err)
 	case errors.Is(err, store.ErrReadOnly):
 		return errcode.Wrap(errcode.Invalid, "connect to the PostgreSQL primary as a user that can create and write to a schema", err)
 	case errors.Is(err, store.ErrFull):

@@ -1,7 +1,7 @@
 // Package postgres implements store.Store in one schema of a PostgreSQL 13+ database, which several
 // processes may share. Acknowledged writes are on the server's disk, and on its synchronous standby
 // if it has one. The documents table has the current state; commits and changes have the last hour of
-// history. Transaction-mode poolers are unsupported because the store uses LISTEN.
+// history. Open refuses a transaction-mode pooler, because the store uses LISTEN and session settings.
 //
 // One goroutine batches pending writes into transactions, under an advisory lock that makes commits
 // visible in sequence order. Another delivers the commits of all processes to watchers.
@@ -50,6 +50,7 @@ type timeouts struct {
 	idle    time.Duration // inactivity after which the server aborts a transaction
 	commit  time.Duration // writing and committing one batch
 	resolve time.Duration // finding out whether an unacknowledged commit succeeded
+	notify  time.Duration // delivery of the notification that tests a connection pooler
 	poll    time.Duration // interval between log reads without a notification
 }
 
@@ -72,7 +73,7 @@ func (o Options) withDefaults() Options {
 func (t timeouts) withDefaults() timeouts {
 	defaults := map[*time.Duration]time.Duration{
 		&t.connect: 5 * time.Second, &t.read: 30 * time.Second, &t.lock: 10 * time.Second, &t.idle: 5 * time.Second,
-		&t.commit: 15 * time.Second, &t.resolve: 15 * time.Second, &t.poll: 5 * time.Second,
+		&t.commit: 15 * time.Second, &t.resolve: 15 * time.Second, &t.notify: 3 * time.Second, &t.poll: 5 * time.Second,
 	}
 	for field, value := range defaults {
 		*field = cmp.Or(*field, value)

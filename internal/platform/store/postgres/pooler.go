@@ -1,0 +1,53 @@
+package postgres
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// ErrTransactionPooling reports a connection pooler that shares server sessions between clients. That
+// loses notifications and session settings, including the one that makes commits durable.
+var ErrTransactionPooling = errors.New("the connection pooler is in transaction or statement mode, which is not supported")
+
+// checkPooler returns ErrTransactionPooling unless conn keeps its server session between transactions.
+// It must run first, and uses only the simple protocol, so that it leaves no settings or prepared
+// statements in a session that other applications share.
+func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
+	results, err := conn.PgConn().Exec(ctx, "SELECT pg_backend_pid(), pg_is_in_recovery()").ReadAll()
+	if err != nil {
+		return err
+	}
+	// A pooler invents the process ID that it reports at login. A standby does not support LISTEN.
+	row := results[0].Rows[0]
+	if string(row[0]) == strconv.FormatUint(uint64(conn.PgConn().PID()), 10) || string(row[1]) == "t" {
+		return nil
+	}
+	// Comparing process IDs would depend on the pool's size and load. A notification does not: it can
+	// reach an idle client only if that client still has its session.
+	channel := pgx.Identifier{"fairlead_" + rand.Text()}.Sanitize()
+	if err := conn.PgConn().Exec(ctx, "LISTEN "+channel).Close(); err != nil {
+		return err
+	}
+	sender, err := pgconn.ConnectConfig(ctx, &db.config.ConnConfig.Copy().Config)
+	if err == nil {
+		err = errors.Join(sender.Exec(ctx, "NOTIFY "+channel).Close(), sender.Close(ctx))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot use a second connection through the connection pooler: %w", err)
+	}
+	// The wait has its own limit, so that a slow connection setup cannot cause a false result.
+	wait, cancel := context.WithTimeout(db.storeCtx, db.options.timeouts.notify)
+	defer cancel()
+	if _, err := conn.WaitForNotification(wait); errors.Is(err, context.DeadlineExceeded) {
+		return ErrTransactionPooling
+	} else if err != nil {
+		return err
+	}
+	return conn.PgConn().Exec(ctx, "UNLISTEN "+channel).Close()
+}
