@@ -61,7 +61,7 @@ func HasCA(dir string) (bool, error) {
 }
 
 // OpenCA opens or creates the CA in dir and locks the directory until Close. A second process gets
-// [fsutil.ErrLocked] unless both set Shared. A read-only directory is not locked.
+// [fsutil.ErrLocked] unless both set Shared. A read-only mount is not locked.
 func OpenCA(dir string, opt CAOptions) (*CA, error) {
 	opt.TrustDomain = cmp.Or(opt.TrustDomain, DefaultTrustDomain)
 	if opt.Lifetime <= 0 {
@@ -78,7 +78,7 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 }
 
 func (ca *CA) open(dir string) error {
-	if isReadOnly(dir) {
+	if mount := (unix.Statfs_t{}); unix.Statfs(dir, &mount) == nil && mount.Flags&unix.ST_RDONLY != 0 {
 		return ca.loadReadOnly(dir)
 	}
 	if err := makePrivateDir(dir); err != nil {
@@ -106,30 +106,16 @@ func (ca *CA) open(dir string) error {
 	return ca.loadCert(filepath.Join(dir, fileCACert))
 }
 
-// isReadOnly reports whether dir exists and this process cannot write to it.
-func isReadOnly(dir string) bool {
-	_, statErr := os.Stat(dir)
-	err := unix.Access(dir, unix.W_OK)
-	return statErr == nil && (errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES))
-}
-
-// loadReadOnly loads a CA that something else provides, such as a Kubernetes Secret. It needs no lock,
-// because it writes nothing. The key may be readable by its group, which is how Kubernetes grants
-// access to a user other than root. A missing certificate is derived from the key.
+// loadReadOnly loads a CA from a read-only mount, such as a Kubernetes Secret. It needs no lock, because
+// it writes nothing. It accepts any file mode: the mount decides who can reach the files, and Kubernetes
+// makes root their owner. A missing certificate is derived from the key.
 func (ca *CA) loadReadOnly(dir string) error {
 	keyPath, certPath := filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)
-	info, err := os.Stat(keyPath)
-	if err != nil {
-		return fmt.Errorf("the directory is read-only, so it must contain an existing CA key: %w", err)
-	}
-	if mode := info.Mode().Perm(); mode&0o027 != 0 {
-		return fmt.Errorf("%s is accessible to other users (mode %04o): mount it with mode 0440 or 0400 (defaultMode in Kubernetes)", keyPath, mode)
-	}
 	content, err := os.ReadFile(keyPath)
-	if err == nil {
-		err = ca.parseKey(keyPath, content)
-	}
 	if err != nil {
+		return fmt.Errorf("the directory is read-only, so it must contain a readable CA key: %w", err)
+	}
+	if err := ca.parseKey(keyPath, content); err != nil {
 		return err
 	}
 	if content, err = os.ReadFile(certPath); err == nil {
