@@ -37,11 +37,12 @@ import (
 
 // fixture runs successive leaders in virtual time against one store, bucket and fake host.
 type fixture struct {
-	t      *testing.T
-	store  *memory.Store
-	bucket *fakeBucket
-	hosts  *fakeHost
-	epoch  uint64
+	t         *testing.T
+	store     *memory.Store
+	bucket    *fakeBucket
+	retention history.Retention
+	hosts     *fakeHost
+	epoch     uint64
 
 	hostLister   host.Lister          // replaces hosts if set
 	logger       *slog.Logger         // nil discards logs
@@ -98,7 +99,7 @@ func (r *fixture) startLeader() *runningEngine {
 		return all
 	}
 	l := &runningEngine{
-		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Retention: r.retention, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Publisher: r.views, Acks: r.views, Now: r.now}),
 		Source: leases,
 		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired}, cancel: end, done: make(chan struct{}),
 	}

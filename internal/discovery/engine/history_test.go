@@ -92,7 +92,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: mustMarshalJSON(x)})
 		}
 		for range 2 { // archiving must be idempotent
-			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now()); err != nil {
+			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now().Add(history.DefaultHistoryRetention)); err != nil {
 				t.Fatal(err)
 			}
 		}

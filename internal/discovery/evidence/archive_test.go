@@ -156,3 +156,38 @@ func TestArchive_TrimsByAgeAndSize(t *testing.T) {
 		t.Errorf("by size: %v, %v; want the two newest", list, err)
 	}
 }
+
+// countingBucket counts the blobs that List returns.
+type countingBucket struct {
+	bucket.Bucket
+	listed *int
+}
+
+func (c countingBucket) List(ctx context.Context, prefix, after string) ([]bucket.Info, error) {
+	list, err := c.Bucket.List(ctx, prefix, after)
+	*c.listed += len(list)
+	return list, err
+}
+
+func TestArchive_NewLeaderListsOnlyRecentFiles(t *testing.T) {
+	const day, newest = 24 * 3600, 7 * 24 * 3600
+	k, b := newTestArchive(t)
+	for tick := int64(day); tick <= newest; tick += day {
+		k.Add(Tick{Number: tick}, lookupRef)
+		if err := k.Flush(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	listed := 0
+	k.bucket = countingBucket{b, &listed}
+	for now, wantListed := range map[int64]int{newest: 1, newest + day: 2, newest + 30*day: 7, 1: 7} {
+		listed = 0
+		if last, err := k.LastTick(t.Context(), now); err != nil || last != newest || listed != wantListed {
+			t.Errorf("LastTick(%d) = %d, %v after listing %d files; want %d after %d", now, last, err, listed, newest, wantListed)
+		}
+	}
+	listed = 0
+	if got, err := k.Load(t.Context(), newest-60); err != nil || len(got.Ticks) != 1 || listed != 1 {
+		t.Errorf("Load returned %d ticks, %v after listing %d files; want 1 and 1", len(got.Ticks), err, listed)
+	}
+}
