@@ -20,7 +20,8 @@ type Info struct {
 	Modified time.Time
 }
 
-// Bucket stores blobs. All methods are safe for concurrent use.
+// Bucket stores blobs. All methods are safe for concurrent use. Callers must not store both a and a/b,
+// which some S3 servers cannot do.
 type Bucket interface {
 	// Put stores r under name atomically and durably. If ifAbsent is set or the name has a retention
 	// date, Put returns ErrExists instead of replacing a blob.
@@ -90,3 +91,18 @@ var (
 	ErrFull     = errors.New("disk is full")
 	ErrRetained = errors.New("retention period has not expired") // see WithRetention
 )
+
+// ContextReader returns a reader that fails once ctx is done, for implementations of Put.
+func ContextReader(ctx context.Context, r io.Reader) io.Reader { return contextReader{ctx, r} }
+
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (r contextReader) Read(p []byte) (int, error) {
+	if err := r.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return r.r.Read(p)
+}

@@ -71,7 +71,7 @@ func writeBlob(ctx context.Context, root *os.Root, name string, r io.Reader, ifA
 }
 
 func copySyncAndClose(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
-	_, err := io.Copy(f, contextReader{ctx, r})
+	_, err := io.Copy(f, bucket.ContextReader(ctx, r))
 	if err == nil {
 		err = f.Sync()
 	}
@@ -80,19 +80,6 @@ func copySyncAndClose(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo
 		return nil, err
 	}
 	return st, nil
-}
-
-// contextReader fails once its context is done.
-type contextReader struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (r contextReader) Read(p []byte) (int, error) {
-	if err := r.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return r.r.Read(p)
 }
 
 // moveIntoPlace durably moves the file tmp to filePath. If ifAbsent is set, it fails when filePath exists.

@@ -147,8 +147,12 @@ func (b *Bucket) classify(action string, err error) error {
 	case reason == remote.CredentialsInvalid:
 		remedy = "give the control plane valid AWS credentials: a role, AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 	}
+	// Omit the SDK's long description of the request.
+	if e, ok := errors.AsType[*smithy.OperationError](err); ok {
+		err = e.Err
+	}
 	if e, ok := errors.AsType[smithy.APIError](err); ok && reason != remote.Unreachable && !strings.Contains(err.Error(), "get credentials: ") {
-		err = e // without the SDK's long description of the request
+		err = e
 	}
 	return b.failure(reason, remedy, fmt.Errorf("%s failed: %w", action, err))
 }

@@ -55,7 +55,7 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 			u.lockMode, u.lockUntil = mode, &until
 		}
 	}
-	size, err := b.write(ctx, u, r)
+	size, err := b.write(ctx, u, bucket.ContextReader(ctx, r))
 	if err != nil {
 		return bucket.Info{}, err
 	}

@@ -8,6 +8,7 @@ package s3
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -228,6 +229,11 @@ func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.I
 		return nil, bucket.Info{}, b.classify(action, cmp.Or(context.Cause(ctx), err))
 	}
 	d.body = out.Body
+	if aws.ToInt64(out.ContentLength) == 0 { // SeaweedFS also responds like this for a prefix of other keys
+		if _, err := b.find(ctx, name); err != nil {
+			return nil, bucket.Info{}, errors.Join(err, d.Close())
+		}
+	}
 	return d, bucket.Info{Name: name, Size: aws.ToInt64(out.ContentLength), Modified: aws.ToTime(out.LastModified)}, nil
 }
 

@@ -63,7 +63,7 @@ func TestVersions_RetainedBlobIsTheOldest(t *testing.T) {
 			DeleteMarkers: []types.DeleteMarkerEntry{{Key: aws.String("deleted")}, {Key: &history}},
 		}, nil),
 		get: func(_ context.Context, in *sdk.GetObjectInput, _ ...func(*sdk.Options)) (*sdk.GetObjectOutput, error) {
-			return &sdk.GetObjectOutput{Body: io.NopCloser(strings.NewReader(aws.ToString(in.VersionId)))}, nil
+			return &sdk.GetObjectOutput{ContentLength: aws.Int64(2), Body: io.NopCloser(strings.NewReader(aws.ToString(in.VersionId)))}, nil
 		},
 		delete: func(_ context.Context, in *sdk.DeleteObjectInput, _ ...func(*sdk.Options)) (*sdk.DeleteObjectOutput, error) {
 			requested = append(requested, aws.ToString(in.VersionId))
@@ -154,14 +154,16 @@ func (r hungReader) Read([]byte) (int, error) {
 
 func TestOutage_EveryCallReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &Bucket{client: client{get: hang, put: hang, createUpload: hang, listVersions: hang, getLockConfig: hang}}
+		b := new(Bucket)
+		c := &b.client
+		c.get, c.put, c.createUpload, c.listVersions, c.getLockConfig = hang, hang, hang, hang, hang
 		errs := map[string]error{"Delete": b.Delete(t.Context(), "a"), "Check": b.Check(t.Context())}
 		_, errs["Put"] = b.Put(t.Context(), "a", strings.NewReader("x"), false)
 		_, errs["large Put"] = b.Put(t.Context(), "a", strings.NewReader(strings.Repeat("x", partBytes)), false)
 		_, errs["Stat"] = b.Stat(t.Context(), "a")
 		_, _, errs["Open"] = b.Open(t.Context(), "a")
 		b.client.get = func(ctx context.Context, _ *sdk.GetObjectInput, _ ...func(*sdk.Options)) (*sdk.GetObjectOutput, error) {
-			return &sdk.GetObjectOutput{Body: io.NopCloser(io.MultiReader(strings.NewReader("x"), hungReader{ctx}))}, nil
+			return &sdk.GetObjectOutput{ContentLength: aws.Int64(2), Body: io.NopCloser(io.MultiReader(strings.NewReader("x"), hungReader{ctx}))}, nil
 		}
 		r, _, err := b.Open(t.Context(), "a")
 		if err != nil {
