@@ -23,7 +23,7 @@ func TestPgBouncer(t *testing.T) {
 	}
 	server := postgrestest.Start(t)
 	t.Run("SessionModeConforms", func(t *testing.T) {
-		url, schemas := server.StartPgBouncer(t, "pool_mode=session"), 0
+		url, schemas := server.StartPgBouncer(t, "pool_mode=session", "default_pool_size=80"), 0 // up to nine stores
 		storetest.Run(t, func(t *testing.T) storetest.Harness {
 			schemas++
 			o := postgres.Options{URL: url, Schema: fmt.Sprintf("session_%d", schemas)}

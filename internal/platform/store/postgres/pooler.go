@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -30,7 +31,7 @@ func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
 	}
 	// Comparing process IDs would depend on the pool's size and load. A notification does not: it can
 	// reach an idle client only if that client still has its session.
-	channel := pgx.Identifier{"fairlead_" + rand.Text()}.Sanitize()
+	channel := "fairlead_" + strings.ToLower(rand.Text())
 	if err := conn.PgConn().Exec(ctx, "LISTEN "+channel).Close(); err != nil {
 		return err
 	}
@@ -39,15 +40,19 @@ func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
 		err = errors.Join(sender.Exec(ctx, "NOTIFY "+channel).Close(), sender.Close(ctx))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot use a second connection through the connection pooler: %w", err)
+		return fmt.Errorf("cannot use a second connection through the pooler, which must allow %d per replica: %w", readPoolSize+2, err)
 	}
 	// The wait has its own limit, so that a slow connection setup cannot cause a false result.
 	wait, cancel := context.WithTimeout(db.storeCtx, db.options.timeouts.notify)
 	defer cancel()
-	if _, err := conn.WaitForNotification(wait); errors.Is(err, context.DeadlineExceeded) {
-		return ErrTransactionPooling
-	} else if err != nil {
-		return err
+	for {
+		switch n, err := conn.WaitForNotification(wait); {
+		case errors.Is(err, context.DeadlineExceeded):
+			return ErrTransactionPooling
+		case err != nil:
+			return err
+		case n.Channel == channel: // a shared session can also deliver those of other clients
+			return conn.PgConn().Exec(ctx, "UNLISTEN "+channel).Close()
+		}
 	}
-	return conn.PgConn().Exec(ctx, "UNLISTEN "+channel).Close()
 }
