@@ -18,7 +18,7 @@ type hangingBucket struct {
 	release chan struct{}
 }
 
-func (h *hangingBucket) List(context.Context, string) ([]bucket.Info, error) {
+func (h *hangingBucket) List(context.Context, string, string) ([]bucket.Info, error) {
 	h.calls.Add(1)
 	<-h.release
 	return nil, nil
