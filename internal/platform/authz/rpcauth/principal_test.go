@@ -40,3 +40,23 @@ func TestGuard_OnlyControlMayForwardAPrincipal(t *testing.T) {
 		}
 	}
 }
+
+func TestGuard_OnlyControlMayForwardAWorkload(t *testing.T) {
+	ca := newCA(t, time.Now)
+	sibling := identity.Peer{
+		ID:          identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Service, Name: "web"},
+		Attestation: identity.Attestation{Binding: "b", Source: "prod", Workload: "sibling"},
+	}
+	for role, want := range map[identity.Role]identity.Attestation{identity.Control: sibling.Attestation, identity.Service: {}} {
+		r := httptest.NewRequest(http.MethodPost, "/fairlead.v1.WorkloadService/ReportSelf", nil)
+		r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{leafOf(t, newRole(t, ca, role, "web", time.Now))}}
+		r.Header.Add(attestationHeader, "workload=forged")
+		SetPrincipal(r.Header, sibling)
+		got := identity.Attestation{Workload: "not called"}
+		handler := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = identity.PeerFromContext(r.Context()).Attestation })
+		Guard{Socket: SocketControl}.HTTP(handler).ServeHTTP(httptest.NewRecorder(), r)
+		if got != want {
+			t.Errorf("%s: attestation = %+v, want %+v", role, got, want)
+		}
+	}
+}

@@ -208,7 +208,9 @@ func (e *Enroller) attestWhileDisconnected(ctx context.Context) {
 	for wasDisconnected := false; retry.Sleep(ctx, retry.EqualJitter(maxAttestInterval)); {
 		disconnected := e.Keys.Joined() && !e.connected()
 		if disconnected && wasDisconnected { // not during a brief change of leader
-			if err := e.attest(ctx); err != nil && errors.Is(err, errcode.Forbidden) {
+			if err := e.attest(ctx); err == nil {
+				retry.Sleep(ctx, time.Minute) // if it is still disconnected, the certificate is not the cause
+			} else if errors.Is(err, errcode.Forbidden) {
 				e.log.Warn("cannot rejoin the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
 			}
 		}
