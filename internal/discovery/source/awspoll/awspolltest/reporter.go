@@ -72,6 +72,8 @@ func (r *Reporter) Heartbeat()                       { r.t.Error("unexpected cal
 func (r *Reporter) Fail(err error)                   { r.SetProblem("", err) }
 func (r *Reporter) RelistRequested() <-chan struct{} { return r.Relist }
 
+func (r *Reporter) Registered() map[string][]orchestrator.Instance { return nil }
+
 func (r *Reporter) SetProblem(subject string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
