@@ -40,7 +40,7 @@ func (b *bench) inKubeNamespace(ctx context.Context, name string, services int, 
 	cmd := netns.Command("-fairlead", program, fmt.Sprint("-quick=", b.quick), fmt.Sprint("-runs=", b.runs), name)
 	cmd.Env, cmd.Stderr = append(cmd.Env, reportFileEnv+"="+file), os.Stderr
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("cannot run in a network namespace, which needs root: %w", err)
+		return nil, fmt.Errorf("the run in a network namespace failed: %w", err)
 	}
 	report, err := os.ReadFile(file)
 	return &section{notes: []string{strings.TrimSpace(string(report))}}, err
