@@ -163,6 +163,7 @@ func Run(ctx context.Context, env Env) int {
 		kong.Exit(func(code int) { exited = code }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.Help(printHelp),
+		onlyNamedCommand(env.Args),
 	)
 	if err != nil {
 		return reportError(env, err)

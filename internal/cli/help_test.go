@@ -28,7 +28,8 @@ func TestHelp_EveryCommandHasValidExamples(t *testing.T) {
 	for line := range strings.Lines(allExamples) {
 		command, _, _ := strings.Cut(line, "#")
 		command, _, _ = strings.Cut(command, " > ")
-		if _, err := kong.Must(&commands{}).Parse(strings.Fields(command)[1:]); err != nil {
+		args := strings.Fields(command)[1:]
+		if _, err := kong.Must(&commands{}, onlyNamedCommand(args)).Parse(args); err != nil {
 			t.Errorf("example %q: %v", line, err)
 		}
 	}

@@ -42,7 +42,7 @@ func TestJobDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 		var opts commands
 		var spec *fairleadv1.JobSpec
 		args := strings.Fields("job deploy report " + flags)
-		_, err := kong.Must(&opts).Parse(args)
+		_, err := kong.Must(&opts, onlyNamedCommand(args)).Parse(args)
 		if err == nil {
 			err = opts.Job.Deploy.checkFlags(&invocation{env: Env{Args: args}})
 		}

@@ -92,6 +92,7 @@ func TestScripts(t *testing.T) {
 			e.Values["server"] = p
 			e.Setenv("FAIRLEAD_DATA", p.data)
 			e.Setenv("NO_COLOR", "1")
+			e.Setenv("GORACE", "atexit_sleep_ms=0") // or every successful command sleeps for a second
 			e.Setenv("FREE", porttest.Free(t))
 			e.Setenv("HOME", e.Getenv("WORK"))
 			e.Defer(func() {

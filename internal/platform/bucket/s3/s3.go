@@ -47,7 +47,7 @@ func (op operation[In, Out]) call(ctx context.Context, limit time.Duration, in *
 	return op(ctx, in)
 }
 
-// client holds method values, because keeping the SDK's client would link all of its operations.
+// client holds the S3 operations that a Bucket uses.
 type client struct {
 	get            operation[sdk.GetObjectInput, sdk.GetObjectOutput]
 	put            operation[sdk.PutObjectInput, sdk.PutObjectOutput]
