@@ -16,6 +16,7 @@ import (
 )
 
 func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
+	t.Parallel()
 	c := newAuthzCluster(t)
 	c.startEdge()
 	// This deploy stays in progress because no host runs it.
@@ -111,6 +112,7 @@ func TestRevoke_OperatorIsNotLockedOut(t *testing.T) {
 }
 
 func TestRevoke_SurvivesRestore(t *testing.T) {
+	t.Parallel()
 	c := newAuthzCluster(t)
 	c.startEdge()
 	stopRoles(t, c.control)
@@ -146,6 +148,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 }
 
 func TestJoin_UnboundTokenCannotTakeNameInUse(t *testing.T) {
+	t.Parallel()
 	c := newAuthzCluster(t)
 	for _, role := range []string{"host", "gateway", "prober", "relay", "agent", "caller"} {
 		var wg sync.WaitGroup

@@ -52,6 +52,7 @@ func TestUp_ServesAllRoles(t *testing.T) {
 }
 
 func TestUp_RestartReusesIdentities(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -70,6 +71,7 @@ func TestUp_RestartReusesIdentities(t *testing.T) {
 }
 
 func TestUp_ReplacesCorruptIdentities(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -152,6 +154,7 @@ func TestUp_RejectsNewerDataFormat(t *testing.T) {
 }
 
 func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -169,6 +172,7 @@ func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
 }
 
 func TestUp_SupportsLongSocketPath(t *testing.T) {
+	t.Parallel()
 	data := filepath.Join(tempDataDir(t), strings.Repeat("deep/", 30))
 	r := run(t, upRunner(nil), data)
 	r.waitFor("fairlead is up")
