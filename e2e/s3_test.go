@@ -109,6 +109,11 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	}
 	c.must("scale", "hello", "2")
 	c.must("hosts", "undrain", "h1")
+	if r := c.run("deploy", "hello", "--", testapp2); r.code == 0 || !strings.Contains(r.all(), "s3://prod") {
+		t.Errorf("a deploy during the outage exited with %d, want an error that names the bucket:\n%s", r.code, r.all())
+	} else {
+		t.Log(r.code, r.all())
+	}
 	calls.waitMore(50)
 	resume()
 	calls.expect(rev1("hello"), rev2("hello"), rev3("hello"))

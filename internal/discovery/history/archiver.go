@@ -29,7 +29,12 @@ const (
 	archiveTrimInterval    = 6 * time.Hour // how often expired archive files are deleted
 )
 
-const evidenceTrimIntervalSeconds = 600
+const (
+	evidenceTrimIntervalSeconds = 600
+	// evidenceTrimTimeout limits how long deletions delay writes, for example after the retention was
+	// reduced. The next cleanup continues them.
+	evidenceTrimTimeout = time.Minute
+)
 
 // Default retention periods.
 const (
@@ -258,11 +263,17 @@ func (a *Archiver) RunEvidenceFlusher(ctx context.Context, flushDue <-chan struc
 		}
 		a.flushEvidence(ctx)
 		if written%(evidenceTrimIntervalSeconds/evidence.TicksPerFlush) == 0 {
-			cutoff := a.Tick() - int64(a.Retention.Evidence/time.Second)
-			if err := a.Evidence.Trim(ctx, cutoff, a.Retention.MaxEvidenceBytes); err != nil && ctx.Err() == nil {
-				a.Log.Warn("cannot delete old health data", "error", err)
-			}
+			a.trimEvidence(ctx)
 		}
+	}
+}
+
+func (a *Archiver) trimEvidence(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, evidenceTrimTimeout)
+	defer cancel()
+	cutoff := a.Tick() - int64(a.Retention.Evidence/time.Second)
+	if err := a.Evidence.Trim(limited, cutoff, a.Retention.MaxEvidenceBytes); err != nil && ctx.Err() == nil {
+		a.Log.Warn("cannot delete old health data", "error", err)
 	}
 }
 

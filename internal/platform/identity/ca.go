@@ -108,23 +108,18 @@ func (ca *CA) open(dir string) error {
 
 // loadReadOnly loads a CA from a read-only mount, such as a Kubernetes Secret. It needs no lock, because
 // it writes nothing. It accepts any file mode: the mount decides who can reach the files, and Kubernetes
-// makes root their owner. A missing certificate is derived from the key.
+// makes root their owner.
 func (ca *CA) loadReadOnly(dir string) error {
 	keyPath, certPath := filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)
-	content, err := os.ReadFile(keyPath)
-	if err != nil {
-		return fmt.Errorf("the directory is read-only, so it must contain a readable CA key: %w", err)
+	key, keyErr := os.ReadFile(keyPath)
+	cert, certErr := os.ReadFile(certPath)
+	if err := cmp.Or(keyErr, certErr); err != nil {
+		return fmt.Errorf("the directory is read-only, so it must already contain %s and %s: %w", fileCAKey, fileCACert, err)
 	}
-	if err := ca.parseKey(keyPath, content); err != nil {
+	if err := ca.parseKey(keyPath, key); err != nil {
 		return err
 	}
-	if content, err = os.ReadFile(certPath); err == nil {
-		return ca.parseCert(certPath, content)
-	}
-	if errors.Is(err, fs.ErrNotExist) {
-		ca.cert, err = ca.selfSign()
-	}
-	return err
+	return ca.parseCert(certPath, cert)
 }
 
 // loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
