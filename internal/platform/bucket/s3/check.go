@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 	"time"
 
@@ -147,14 +148,24 @@ func (b *Bucket) classify(action string, err error) error {
 	case reason == remote.CredentialsInvalid:
 		remedy = "give the control plane valid AWS credentials: a role, AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 	}
-	// Omit the SDK's long description of the request.
+	return b.failure(reason, remedy, fmt.Errorf("%s failed: %w", action, cause(err)))
+}
+
+// cause removes the SDK's long description of a request from err.
+func cause(err error) error {
 	if e, ok := errors.AsType[*smithy.OperationError](err); ok {
 		err = e.Err
 	}
-	if e, ok := errors.AsType[smithy.APIError](err); ok && reason != remote.Unreachable && !strings.Contains(err.Error(), "get credentials: ") {
-		err = e
+	if strings.Contains(err.Error(), "get credentials: ") { // a request to another service failed
+		return err
 	}
-	return b.failure(reason, remedy, fmt.Errorf("%s failed: %w", action, err))
+	if e, ok := errors.AsType[smithy.APIError](err); ok {
+		return e
+	}
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		return e.Err
+	}
+	return err
 }
 
 // isCredentialServiceOutage reports whether credentials are configured, but their issuer did not
