@@ -92,7 +92,7 @@ func weighZones(v *view.Service, endpoints []*lbEndpoint) *zoneWeights {
 		z.zones[at].weight += float64(m.effectiveWeight)
 	}
 	for i := range z.zones {
-		if z.zones[i].eligible = !balance.ZoneDegraded(v, z.zones[i].name); z.zones[i].eligible {
+		if z.zones[i].eligible = !balance.AvoidZone(v, z.zones[i].name); z.zones[i].eligible {
 			z.numEligible++
 		}
 	}

@@ -123,7 +123,7 @@ type zone struct {
 	weight float64
 }
 
-// usableZones returns the zones that have enough healthy endpoints, or all zones if none has.
+// usableZones returns the zones that need not be avoided, or all zones if there are none.
 func usableZones(v *view.Service, weights []float64) (all []zone) {
 	for i, w := range weights {
 		if w == 0 {
@@ -136,11 +136,27 @@ func usableZones(v *view.Service, weights []float64) (all []zone) {
 		}
 		all[at].weight += w
 	}
-	healthy := slices.DeleteFunc(slices.Clone(all), func(z zone) bool { return ZoneDegraded(v, z.name) })
+	healthy := slices.DeleteFunc(slices.Clone(all), func(z zone) bool { return AvoidZone(v, z.name) })
 	if len(healthy) == 0 {
 		return all
 	}
 	return healthy
+}
+
+// AvoidZone reports whether requests should go to other zones because this one is degraded. That is
+// so only if degraded zones have at most half of the instances. Otherwise a wrong health check could
+// send all traffic to the few instances that it does not cover. v may be nil.
+func AvoidZone(v *view.Service, zone string) bool {
+	if !ZoneDegraded(v, zone) {
+		return false
+	}
+	degraded, total := 0, 0
+	for _, s := range v.Zones {
+		if total += s.Counted; s.DegradedConfidence {
+			degraded += s.Counted
+		}
+	}
+	return 2*degraded <= total
 }
 
 // ZoneDegraded reports whether the fraction guard keeps unhealthy endpoints of the zone in rotation.

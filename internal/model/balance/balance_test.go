@@ -43,6 +43,11 @@ func TestTargets(t *testing.T) {
 			"", "y", "a=1.00 (b=0.33) (c=0.33) (d=0.33)",
 		},
 		{
+			"degraded zone with most instances",
+			view.Service{Endpoints: zones, Zones: []view.ZoneStatus{{Zone: "x", Counted: 1}, {Zone: "y", Counted: 3, DegradedConfidence: true}}},
+			"", "", "a=0.25 b=0.25 c=0.25 d=0.25",
+		},
+		{
 			"shared address",
 			view.Service{Endpoints: parseEndpoints("a [::1]:80 r1 x 1000", "b b:1 r1 x 1000", "c http://[0::1]/ r1 x 1000")},
 			"", "", "b=0.33 c=0.67",
