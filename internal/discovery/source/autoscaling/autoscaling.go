@@ -188,7 +188,7 @@ func (t *tracker) fetch(ctx context.Context, names []string) (map[string]*group,
 			}
 			for _, described := range out.AutoScalingGroups {
 				name := aws.ToString(described.AutoScalingGroupName)
-				groups[name] = newGroup(&described, t.groups[name])
+				groups[name] = newGroup(&described, t.groups[name], t.inventory.Inherited())
 			}
 			if in.NextToken = out.NextToken; aws.ToString(in.NextToken) == "" {
 				break

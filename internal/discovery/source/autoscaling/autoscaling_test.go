@@ -117,6 +117,13 @@ func TestAutoScaling_FollowsStatesAndTags(t *testing.T) {
 		}
 
 		key := r.Instance("i-1").Key
+		f.set("g", "http", "i-1 InService")
+		r = r.Restart()
+		r.Expect("web 10.0.0.1:80", "problem Misconfigured group g", typo)
+		if r.Instance("i-1").Key != key {
+			t.Error("the key changed with the leader")
+		}
+
 		f.set("g", "81", "i-1 InService")
 		time.Sleep(settle)
 		r.Expect("web 10.0.0.1:81", typo)
@@ -180,8 +187,7 @@ func TestAutoScaling_HookCompletesAfterWithdrawal(t *testing.T) {
 				}
 				r.Expect("web 10.0.0.1:80", "web 10.0.0.2:80 terminating")
 				if name == "new leader" {
-					r.Stop()
-					r = f.run(t)
+					r = r.Restart()
 				}
 				time.Sleep(time.Minute)
 				if completed, heartbeats := len(f.Calls(complete)), len(f.Calls(heartbeat)); completed != 0 || heartbeats < 6 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"net/netip"
 	"strconv"
 	"strings"
 
@@ -55,7 +56,7 @@ type member struct {
 }
 
 // newGroup converts a description. previous is the result for the last description, or nil.
-func newGroup(described *types.AutoScalingGroup, previous *group) *group {
+func newGroup(described *types.AutoScalingGroup, previous *group, inherited map[string]awspoll.Registration) *group {
 	if previous == nil {
 		previous = &group{}
 	}
@@ -84,6 +85,11 @@ func newGroup(described *types.AutoScalingGroup, previous *group) *group {
 			m.revision = aws.ToString(template.LaunchTemplateName) + ":" + aws.ToString(template.Version)
 		}
 		id := aws.ToString(i.InstanceId)
+		if r, ok := inherited[g.name+"/"+id]; ok && tagged && g.service == "" {
+			if address, err := netip.ParseAddrPort(r.Address); err == nil {
+				g.service, g.port = r.Service, int32(address.Port())
+			}
+		}
 		if last := previous.members[id]; last != nil && m.phase != outOfService {
 			// Termination is final, so a later InService is a stale read.
 			m.phase, m.machine = max(m.phase, last.phase), last.machine

@@ -15,6 +15,7 @@ type Inventory struct {
 	serviceOf map[string]string // by workload
 	services  map[string]*service
 	problems  map[string]error
+	inherited map[string]Registration
 }
 
 type service struct {
@@ -25,8 +26,21 @@ type service struct {
 
 // NewInventory returns an empty inventory that reports to r.
 func NewInventory(r orchestrator.Reporter) *Inventory {
-	return &Inventory{reporter: r, serviceOf: map[string]string{}, services: map[string]*service{}}
+	v := &Inventory{reporter: r, serviceOf: map[string]string{}, services: map[string]*service{}, inherited: map[string]Registration{}}
+	for name, instances := range r.Registered() {
+		for _, i := range instances {
+			v.inherited[i.Name] = Registration{Service: name, Address: i.Address}
+		}
+	}
+	return v
 }
+
+// Registration is an instance that an earlier leader or provider reported.
+type Registration struct{ Service, Address string }
+
+// Inherited returns the registered instances by name, and nil after the first listing. It stands in
+// for the last valid tags of a resource whose tags are already invalid when the provider starts.
+func (v *Inventory) Inherited() map[string]Registration { return v.inherited }
 
 // Workloads returns the workloads that have an instance.
 func (v *Inventory) Workloads() []string { return slices.Collect(maps.Keys(v.serviceOf)) }
@@ -106,7 +120,7 @@ func (v *Inventory) ReportListing(declared []string, problems map[string]error) 
 	for subject, err := range problems {
 		v.reporter.SetProblem(subject, err)
 	}
-	v.problems = problems
+	v.problems, v.inherited = problems, nil
 	v.reporter.Replace(all)
 }
 

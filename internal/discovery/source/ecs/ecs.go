@@ -146,7 +146,11 @@ func (t *tracker) apply(task task) {
 		t.inventory.Stop(task.id)
 	case task.phase == stopping:
 		t.inventory.Terminate(task.id)
-	case task.version < last.version, task.problem != nil: // keep the instance as it is
+	case task.version < last.version:
+	case task.problem != nil: // keep the instance as it is
+		if r, ok := t.inventory.Inherited()[task.instance.Name]; ok {
+			t.inventory.Set(r.Service, withAddress(task.instance, r.Address))
+		}
 	case task.service == "":
 		t.inventory.Remove(task.id)
 	default:

@@ -295,5 +295,15 @@ func TestECS_ListingReplacesLostEvents(t *testing.T) {
 		if n := len(f.Calls("ecs:DescribeTaskDefinition")); n != 1 {
 			t.Errorf("the task definition was fetched %d times, want 1", n)
 		}
+
+		// A new leader also keeps a task whose tag has become invalid.
+		before := r.Instance("3")
+		f.failTask("3", "")
+		f.set(3, `"tags":[{"key":"fairlead.dev/service","value":"Invalid"}]`)
+		r = r.Restart()
+		r.Expect("web 10.0.0.3:80", "problem Misconfigured task definition app:7", "problem PermissionDenied queue "+awspolltest.QueueURL)
+		if after := r.Instance("3"); after != before {
+			t.Errorf("got %+v, want %+v", after, before)
+		}
 	})
 }

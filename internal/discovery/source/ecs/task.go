@@ -152,7 +152,10 @@ func newInstance(t *types.Task, def definition, hostIP string) (orchestrator.Ins
 		return instance, remote.Errorf(remote.Misconfigured, "use the awsvpc network mode, or map the port on an EC2 container instance",
 			"port %d of task %s has no reachable address", port, id)
 	}
-	instance.Address = net.JoinHostPort(ip, strconv.Itoa(int(reachablePort)))
-	instance.Key = id + "/" + instance.Address
-	return instance, nil
+	return withAddress(instance, net.JoinHostPort(ip, strconv.Itoa(int(reachablePort)))), nil
+}
+
+func withAddress(instance orchestrator.Instance, address string) orchestrator.Instance {
+	instance.Address, instance.Key = address, instance.Workload+"/"+address
+	return instance
 }

@@ -20,7 +20,10 @@ type Reporter struct {
 	Withdrawn chan struct{} // close it to let AwaitWithdrawal return
 	Stop      func()        // stops the provider and waits for it
 
-	t        *testing.T
+	t          *testing.T
+	provider   orchestrator.Provider
+	registered map[string][]orchestrator.Instance
+
 	mu       sync.Mutex
 	services map[string]orchestrator.Service // nil before the first listing
 	stopped  map[string]bool
@@ -28,12 +31,26 @@ type Reporter struct {
 }
 
 // Run runs p until the test ends.
-func Run(t *testing.T, p orchestrator.Provider) *Reporter {
+func Run(t *testing.T, p orchestrator.Provider) *Reporter { return run(t, p, nil) }
+
+// Restart stops the provider and runs it again, as a new leader would.
+func (r *Reporter) Restart() *Reporter {
+	r.Stop()
+	registered := map[string][]orchestrator.Instance{}
+	for name, s := range r.services {
+		for _, i := range s.Instances {
+			registered[name] = append(registered[name], orchestrator.Instance{Name: i.Name, Address: i.Address})
+		}
+	}
+	return run(r.t, r.provider, registered)
+}
+
+func run(t *testing.T, p orchestrator.Provider, registered map[string][]orchestrator.Instance) *Reporter {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	r := &Reporter{
 		Relist: make(chan struct{}, 1), Withdrawn: make(chan struct{}), Stop: func() { cancel(); running.Wait() },
-		t: t, stopped: map[string]bool{}, problems: map[string]error{},
+		t: t, provider: p, registered: registered, stopped: map[string]bool{}, problems: map[string]error{},
 	}
 	running.Go(func() { p.Run(ctx, r) })
 	t.Cleanup(r.Stop)
@@ -71,6 +88,8 @@ func (r *Reporter) Delete(string)                    { r.t.Error("unexpected cal
 func (r *Reporter) Heartbeat()                       { r.t.Error("unexpected call to Heartbeat") }
 func (r *Reporter) Fail(err error)                   { r.SetProblem("", err) }
 func (r *Reporter) RelistRequested() <-chan struct{} { return r.Relist }
+
+func (r *Reporter) Registered() map[string][]orchestrator.Instance { return r.registered }
 
 func (r *Reporter) SetProblem(subject string, err error) {
 	r.mu.Lock()
