@@ -206,7 +206,7 @@ func (unavailableBucket) Stat(context.Context, string) (bucket.Info, error) {
 	return bucket.Info{}, errUnavailable
 }
 
-func (unavailableBucket) List(context.Context, string) ([]bucket.Info, error) {
+func (unavailableBucket) List(context.Context, string, string) ([]bucket.Info, error) {
 	return nil, errUnavailable
 }
 

@@ -162,6 +162,9 @@ func cause(err error) error {
 	if e, ok := errors.AsType[smithy.APIError](err); ok {
 		return e
 	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("no response: %w", context.DeadlineExceeded)
+	}
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		return e.Err
 	}
