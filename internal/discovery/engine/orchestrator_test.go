@@ -13,6 +13,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -20,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/remote"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // fakeCluster is an orchestrator that lists its pods at the start and on request.
@@ -229,6 +232,18 @@ func TestOrchestrator(t *testing.T) {
 			f.add("a", all)
 			f.expect(settle, "s1")
 			f.expectProblems("a:NameCollision")
+		},
+		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			var tx records.Tx
+			tx.Put(KindPolicy, "web", 0, policy.DefaultPolicy())
+			if err := tx.Commit(t.Context(), f.store); err != nil {
+				t.Fatal(err)
+			}
+			a.event(nil, strings.Fields(all)...)
+			f.expect(3*history.IntervalsPerCleanup*history.ArchiveInterval, "")
+			if _, _, found, err := records.Get[policy.Policy](t.Context(), f.store, KindPolicy, "web"); !found {
+				t.Errorf("the policy was deleted (error: %v)", err)
+			}
 		},
 		"SelfReportAffectsOnlyItsWorkload": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			for _, w := range []orchestrator.Workload{{Service: "other", ID: "a1"}, {Service: "web"}, {Service: "web", Source: "0b", ID: "a1"}} {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -118,6 +119,10 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 	orphans := a.Orphans(a.Writer.servicesWithRecords())
 	for name, deletes := range orphans {
 		if previousOrphans[name] == nil { // first seen now, so it may be a service that is being created
+			continue
+		}
+		// An orchestrator's service still exists while it is scaled to zero.
+		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator {
 			continue
 		}
 		err := a.archiveAll(ctx, name)

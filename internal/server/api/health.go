@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -109,6 +110,9 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 		return nil
 	}
 	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed {
+		return nil
+	}
+	if owner, _ := ownership.Owner(ctx, hr.state.Store, name); owner == ownership.Orchestrator {
 		return nil
 	}
 	d, _, err := hr.state.Desired(ctx, name)

@@ -119,7 +119,7 @@ func (sc *scope) update(allowed bool) (urgent bool) {
 	if sc.listed && !sc.dirty && allowed == sc.allowed {
 		return false
 	}
-	urgent, sc.urgent = sc.urgent, false
+	urgent, sc.urgent = sc.urgent || !sc.listed, false
 	sc.listed, sc.allowed, sc.dirty, sc.restored = true, allowed, false, 0
 	if !allowed { // an operator has removed the source
 		sc.listing.Instances, sc.listing.ExitExpected = nil, func(registry.Instance) bool { return true }
