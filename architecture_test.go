@@ -51,7 +51,7 @@ func shortName(importPath string) string {
 
 func listPackages(t *testing.T) (all []goPackage) {
 	t.Helper()
-	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged",
+	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged,cloud",
 		"-json=ImportPath,Dir,Doc,Deps,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
 	if err != nil {
 		t.Fatalf("cannot list packages: %v", err)
