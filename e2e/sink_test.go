@@ -151,7 +151,7 @@ scrape_configs:
   - job_name: fairlead
     scrape_interval: 1s
     http_sd_configs:
-      - {url: "http://` + listen + `/v1/prometheus/web", refresh_interval: 1s, authorization: {credentials: ` + token + `}}
+      - {url: "http://` + listen + `/v1/prometheus/web", refresh_interval: 1s, authorization: {type: Bearer, credentials: ` + token + `}}
     relabel_configs:
       - {source_labels: [__meta_fairlead_zone], target_label: zone}
 `} {

@@ -68,9 +68,9 @@ func toCBOR(v any) cbor.Value {
 }
 
 // signAgain replaces the signatures that moto would reject although the client's was correct: those of
-// translated calls, and those of Route 53's listings, whose query moto hashes as if it were the body.
+// translated calls, and those of Route 53's GET requests, for which moto hashes its own parameters.
 func (m *Moto) signAgain(_ http.ResponseWriter, r *http.Request, call Call) bool {
-	if service := signingService(r); service == "servicediscovery" || call.Action == "route53:ListResourceRecordSets" {
+	if service := signingService(r); service == "servicediscovery" || service == "route53" && r.Method == http.MethodGet {
 		key, _ := m.Config.Credentials.Retrieve(r.Context())
 		digest := fmt.Sprintf("%x", sha256.Sum256([]byte(call.Body)))
 		r.Header.Set("X-Amz-Content-Sha256", digest)
