@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -59,7 +61,7 @@ func HasCA(dir string) (bool, error) {
 }
 
 // OpenCA opens or creates the CA in dir and locks the directory until Close. A second process gets
-// [fsutil.ErrLocked] unless both set Shared.
+// [fsutil.ErrLocked] unless both set Shared. A read-only mount is not locked.
 func OpenCA(dir string, opt CAOptions) (*CA, error) {
 	opt.TrustDomain = cmp.Or(opt.TrustDomain, DefaultTrustDomain)
 	if opt.Lifetime <= 0 {
@@ -76,6 +78,9 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 }
 
 func (ca *CA) open(dir string) error {
+	if mount := (unix.Statfs_t{}); unix.Statfs(dir, &mount) == nil && mount.Flags&unix.ST_RDONLY != 0 {
+		return ca.loadReadOnly(dir)
+	}
 	if err := makePrivateDir(dir); err != nil {
 		return err
 	}
@@ -101,6 +106,27 @@ func (ca *CA) open(dir string) error {
 	return ca.loadCert(filepath.Join(dir, fileCACert))
 }
 
+// loadReadOnly loads a CA from a read-only mount, such as a Kubernetes Secret. It needs no lock, because
+// it writes nothing. It accepts any file mode: the mount decides who can reach the files, and Kubernetes
+// makes root their owner. A missing certificate is derived from the key.
+func (ca *CA) loadReadOnly(dir string) error {
+	keyPath, certPath := filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)
+	content, err := os.ReadFile(keyPath)
+	if err != nil {
+		return fmt.Errorf("the directory is read-only, so it must contain a readable CA key: %w", err)
+	}
+	if err := ca.parseKey(keyPath, content); err != nil {
+		return err
+	}
+	if content, err = os.ReadFile(certPath); err == nil {
+		return ca.parseCert(certPath, content)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		ca.cert, err = ca.selfSign()
+	}
+	return err
+}
+
 // loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
 // can leave a key without a certificate, which loadCert then recreates.
 func (ca *CA) loadKey(keyPath, certPath string) error {
@@ -115,6 +141,10 @@ func (ca *CA) loadKey(keyPath, certPath string) error {
 		ca.key, err = createKey(keyPath)
 		return err
 	}
+	return ca.parseKey(keyPath, content)
+}
+
+func (ca *CA) parseKey(keyPath string, content []byte) (err error) {
 	if ca.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("CA key %s is corrupt (%w): restore it from a backup, or move the directory away and join every role again with a new token", keyPath, err)
 	}
@@ -132,6 +162,10 @@ func (ca *CA) loadCert(path string) error {
 		}
 		return fsutil.WriteFile(path, credential.EncodeCerts(ca.cert))
 	}
+	return ca.parseCert(path, content)
+}
+
+func (ca *CA) parseCert(path string, content []byte) error {
 	certs, err := credential.ParseCerts(content)
 	if err == nil && (!certs[0].IsCA || !ca.key.Matches(certs[0])) {
 		err = errors.New("it does not match the CA key")
