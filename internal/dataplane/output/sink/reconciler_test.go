@@ -95,7 +95,7 @@ func TestReconciler(t *testing.T) {
 	for name, script := range map[string]func(f *fixture){
 		"no view": func(f *fixture) {
 			f.elect()
-			f.after(time.Hour, "")
+			f.after(2*delay, "")
 			f.status(sink.Waiting, sink.NoEndpoints)
 		},
 		"unexpectedly empty view": func(f *fixture) {
@@ -110,7 +110,7 @@ func TestReconciler(t *testing.T) {
 			v := viewOf(1)
 			v.Endpoints[0].Weight, v.Endpoints[0].RemovalReason = 0, view.RemovedByHealth
 			f.Publish(v)
-			f.after(time.Hour, "")
+			f.after(2*delay, "")
 		},
 		"new leader with a partial view": func(f *fixture) {
 			f.elect()
@@ -129,12 +129,12 @@ func TestReconciler(t *testing.T) {
 		"deposed leader": func(f *fixture) {
 			f.Edit(func() { f.deposed = errDown })
 			f.Publish(viewOf(1, 4))
-			f.after(time.Hour, "")
+			f.after(2*delay, "")
 		},
 		"additions fail": func(f *fixture) {
 			f.Edit(func() { f.PutErr = errDown })
 			f.Publish(viewOf(4, 5))
-			f.after(time.Hour, "")
+			f.after(2*delay, "")
 			f.status(sink.Failing, remote.Unreachable)
 			f.Publish(viewOf(3, 4, 5))
 			f.after(moment, "remove 1 2")
@@ -149,7 +149,7 @@ func TestReconciler(t *testing.T) {
 			f.after(moment, "remove 3")
 			f.Publish(viewOf(1, 4, 5))
 			f.after(delay/2+moment, "put 5; remove 2")
-			f.after(time.Hour, "")
+			f.after(2*delay, "")
 			f.status(sink.Syncing, sink.Lagging)
 		},
 		"an ejection does not wait for additions": func(f *fixture) {
