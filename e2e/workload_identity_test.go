@@ -5,8 +5,10 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
@@ -78,7 +80,9 @@ func (c *attestCluster) wantRefused(what string, cfg attest.Config, reason strin
 	c.t.Helper()
 	eventually(c.t, what+" is refused with "+reason, func() bool {
 		_, err := cfg.Obtain(c.t.Context())
-		c.t.Logf("%s: %v", what, err)
+		if err != nil {
+			c.t.Logf("%s: %v", what, err)
+		}
 		return errcode.HasReason(err, reason)
 	})
 }
@@ -109,7 +113,6 @@ func (c *attestCluster) awaitRules(want map[string]string) {
 				matched++
 			}
 		}
-		c.t.Logf("instances: %+v", list.Instances)
 		return matched == len(want)
 	})
 }
@@ -138,7 +141,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		return
 	}
 	k, c := kubetest.Start(t), newAttestCluster(t)
-	for _, account := range []string{"control-1", "control-2", "payments", "member"} {
+	for _, account := range []string{"control-1", "control-2", "payments", "member", "relay"} {
 		k.AddServiceAccount("default", account)
 	}
 	k.Apply(fmt.Sprintf(tokenReviewRBAC, "get"))
@@ -211,7 +214,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		})
 	}
 	for _, role := range [][]string{
-		{"relay", "--listen", porttest.Free(t)}, {"gateway", "--listen", porttest.Free(t), "--host-listen", porttest.Free(t)}, {"agent"}, {"prober"},
+		{"gateway", "--listen", porttest.Free(t), "--host-listen", porttest.Free(t)}, {"agent"}, {"prober"},
 	} {
 		ops := porttest.Free(t)
 		p := c.start(withAttest(m, append(role, "--ops", ops)...)...)
@@ -219,22 +222,40 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 		bindMember(role[0])
 		p.waitFor("joined the cluster")
 		awaitReady(ops, true)
-		if role[0] == "relay" {
-			p.waitFor("added the advertised host to the certificate")
+		if role[0] != "gateway" { // a gateway stays ready, because it serves from its cache
+			c.must("identity", "unbind", "members")
+			awaitReady(ops, false)
+			bindMember(role[0])
+			awaitReady(ops, true)
 		}
-		if role[0] != "prober" {
-			p.signal(syscall.SIGTERM)
-			if err := p.wait(); err != nil {
-				t.Errorf("%s: %v", role[0], err)
-			}
-			continue
+		p.signal(syscall.SIGTERM)
+		if err := p.wait(); err != nil {
+			t.Errorf("%s: %v", role[0], err)
 		}
-		c.start(withAttest(m, "prober", "--name", "member-2", "--ops", porttest.Free(t))...).waitFor("cannot join as")
-		c.must("identity", "unbind", "members")
-		awaitReady(ops, false)
-		bindMember("prober")
-		awaitReady(ops, true)
 	}
+	impostor := c.start(withAttest(m, "prober", "--name", "member-2", "--ops", porttest.Free(t))...)
+	impostor.waitFor("cannot join as")
+	impostor.kill()
+
+	t.Log("Envoy connects to a relay with the pod's identity")
+	xds, admin := porttest.Free(t), porttest.Free(t)
+	c.must("identity", "bind", "relays", "--kubernetes", "prod", "--service-account", "default/relay", "--role", "relay")
+	relay := c.podConfig(k.AddPod(kubetest.PodSpec{Name: "relay-1", ServiceAccount: "relay", NoServer: true}))
+	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--xds", xds, "--ops", porttest.Free(t))...).waitFor("added the advertised host to the certificate")
+	config := c.must("bootstrap", "envoy", "--xds", xds, "--identity", dir, "--service", "payments", "--listen", porttest.Free(t), "--admin", admin).stdout
+	c.startCommand(exec.Command("envoy", "-c", c.file("envoy.yaml", config), "--concurrency", "1", "--disable-hot-restart"))
+	awaitEnvoy := func(state string) {
+		eventually(t, "Envoy's connected_state is "+state, func() bool {
+			resp, err := http.Get("http://" + admin + "/stats?filter=control_plane.connected_state")
+			if err != nil {
+				return false
+			}
+			defer resp.Body.Close()
+			body, _ := io.ReadAll(resp.Body)
+			return strings.Contains(string(body), ": "+state)
+		})
+	}
+	awaitEnvoy("1")
 
 	t.Log("the tokens of the control plane and the workload are rotated")
 	c.file("control.token", k.Token("default", "control-2"))
@@ -246,7 +267,9 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	c.podConfig(pods[0])
 	c.must("identity", "unbind", "payments")
 	sidecar.waitFor("has no binding")
+	awaitEnvoy("0")
 	c.must(bindPayments...)
+	awaitEnvoy("1")
 	putSelfReport(t, self, `{"dependencies": {"database": {"degraded": 0.6}}}`)
 	c.awaitRules(map[string]string{"a": "dependency-degraded", "b": "normal", "c": "normal"})
 

@@ -7,14 +7,18 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/sidecar"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
@@ -67,7 +71,7 @@ func (cmd *identityAttestCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	if creds, err := credential.Open(cmd.Dir); err == nil && !creds.Managed() {
+	if creds, err := credential.Open(cmd.Dir); err == nil && !isAttested(cmd.Dir) {
 		return errcode.New(errcode.Exists, "choose another directory", "%s already contains the identity %s", cmd.Dir, creds.ID())
 	}
 	if cmd.Watch {
@@ -118,6 +122,30 @@ func (cmd *identityAttestCmd) watch(c *invocation, cfg attest.Config) error {
 	}
 	sidecar.KeepIdentity(c.ctx, cmd.Dir, func(ctx context.Context) error { return cfg.WriteDir(ctx, cmd.Dir) }, revoked, log)
 	return nil
+}
+
+// envoyBootstrap is like bootstrap.Envoy. An attested certificate expires within hours, so it also
+// adds the file that makes Envoy reload one to the identity directory.
+func envoyBootstrap(cfg bootstrap.Config) ([]byte, error) {
+	if cfg.IdentityDir == "" || !isAttested(cfg.IdentityDir) {
+		return bootstrap.Envoy(cfg)
+	}
+	cfg.SecretFile = filepath.Join(cfg.IdentityDir, "envoy-secret.yaml")
+	secret, err := bootstrap.EnvoySecret(cfg)
+	if err == nil {
+		err = fsutil.WriteFile(cfg.SecretFile, secret)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot configure Envoy to reload its certificate: %w", err)
+	}
+	return bootstrap.Envoy(cfg)
+}
+
+// isAttested reports whether dir holds a certificate from `fairlead identity attest`.
+func isAttested(dir string) bool {
+	creds, _ := credential.Open(dir) // Current reports the error
+	c, err := creds.Current()
+	return err == nil && identity.ParseAttestation(c.Leaf.Subject.Organization).Binding != ""
 }
 
 type prestopCmd struct {

@@ -71,7 +71,7 @@ func (cmd *bootstrapEnvoyCmd) Run(c *invocation) (err error) {
 		}
 		cfg.Listeners[i].Services = append(cfg.Listeners[i].Services, name)
 	}
-	return cmd.print(c, cfg, bootstrap.Envoy)
+	return cmd.print(c, cfg, envoyBootstrap)
 }
 
 func parseListenAddress(flag, text string) (netip.AddrPort, error) {

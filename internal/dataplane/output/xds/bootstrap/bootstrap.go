@@ -117,6 +117,8 @@ type Config struct {
 	// For Envoy only.
 	StateOfTheWorld bool
 	Admin           netip.AddrPort // the admin interface; zero disables it
+	// SecretFile, if set, is the path of a file from [EnvoySecret]. Envoy then reloads its certificate.
+	SecretFile string
 }
 
 // GRPC returns the JSON file that gRPC libraries read from $GRPC_XDS_BOOTSTRAP.
@@ -142,14 +144,28 @@ func GRPC(c Config) ([]byte, error) {
 }
 
 // Envoy returns Envoy's bootstrap configuration in YAML.
-func Envoy(c Config) ([]byte, error) {
+func Envoy(c Config) ([]byte, error) { return render(envoyTemplate, c) }
+
+// EnvoySecret returns the contents of c.SecretFile. Envoy watches only the certificates that such a
+// file names, and not those in its bootstrap configuration.
+func EnvoySecret(c Config) ([]byte, error) { return render(envoySecretTemplate, c) }
+
+const envoySecretTemplate = `resources:
+- "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret
+  name: fairlead_identity
+  tls_certificate:
+    certificate_chain: {filename: {{json (join .IdentityDir "cert.pem")}}}
+    private_key: {filename: {{json (join .IdentityDir "key.pem")}}}
+`
+
+func render(text string, c Config) ([]byte, error) {
 	t, err := template.New("").Funcs(template.FuncMap{
 		"json": func(v any) (string, error) {
 			text, err := json.Marshal(v)
 			return string(text), err
 		},
 		"join": filepath.Join,
-	}).Parse(envoyTemplate)
+	}).Parse(text)
 	if err != nil {
 		return nil, err
 	}
@@ -229,9 +245,15 @@ static_resources:
         common_tls_context:
           tls_params: {tls_minimum_protocol_version: TLSv1_3, tls_maximum_protocol_version: TLSv1_3}
           alpn_protocols: [h2]
+{{- if .SecretFile}}
+          tls_certificate_sds_secret_configs:
+          - name: fairlead_identity
+            sds_config: {path_config_source: {path: {{json .SecretFile}}}}
+{{- else}}
           tls_certificates:
           - certificate_chain: {filename: {{json (join .IdentityDir "cert.pem")}}}
             private_key: {filename: {{json (join .IdentityDir "key.pem")}}}
+{{- end}}
           validation_context:
             trusted_ca: {filename: {{json (join .IdentityDir "bundle.pem")}}}
             match_typed_subject_alt_names:
