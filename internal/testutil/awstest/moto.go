@@ -62,6 +62,7 @@ func Start(t testing.TB) *Moto {
 		ModifyResponse: correctResponse,
 		ErrorHandler:   func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) },
 	})
+	m.Intercept("*", m.signAgain)
 	server := httptest.NewServer(m.Proxy)
 	t.Cleanup(func() {
 		server.CloseClientConnections() // long polls
@@ -111,10 +112,12 @@ func run(t testing.TB, address *url.URL) {
 }
 
 func config(endpoint, keyID, secret string) aws.Config {
-	return aws.Config{Region: Region, BaseEndpoint: &endpoint,
+	return aws.Config{
+		Region: Region, BaseEndpoint: &endpoint,
 		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 			return aws.Credentials{AccessKeyID: keyID, SecretAccessKey: secret}, nil
-		})}
+		}),
+	}
 }
 
 func (m *Moto) createUser(t testing.TB, name, endpoint string) aws.Config {

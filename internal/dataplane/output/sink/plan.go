@@ -60,34 +60,46 @@ func CheckAllowed(name string, v *view.Service) (p Problem, ok bool) {
 func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 	switch {
 	case v == nil:
-		return nil, []Problem{{Reason: NoEndpoints, Message: "the service has no published endpoints",
-			Remedy: "check the service's name, and deploy it or register its instances"}}
+		return nil, []Problem{{
+			Reason: NoEndpoints, Message: "the service has no published endpoints",
+			Remedy: "check the service's name, and deploy it or register its instances",
+		}}
 	case v.Deleted:
-		return weights{}, []Problem{{Reason: ServiceDeleted, Message: "the service was deleted",
-			Remedy: "remove the sink, or create the service again"}}
+		return weights{}, []Problem{{
+			Reason: ServiceDeleted, Message: "the service was deleted",
+			Remedy: "remove the sink, or create the service again",
+		}}
 	case v.ScaledToZero:
 		// The endpoints are gateways, through which a client could reach other services by name.
-		return weights{}, []Problem{{Reason: ScaledToZero, Message: "the service is scaled to zero, and requests through a sink cannot wake it",
-			Remedy: "keep at least one instance running, or send the requests to a gateway"}}
+		return weights{}, []Problem{{
+			Reason: ScaledToZero, Message: "the service is scaled to zero, and requests through a sink cannot wake it",
+			Remedy: "keep at least one instance running, or send the requests to a gateway",
+		}}
 	case v.Empty, len(v.Endpoints) > 0 && !slices.ContainsFunc(v.Endpoints, notOverridden):
 		return weights{}, nil
 	}
 	targets := slices.DeleteFunc(balance.Targets(v, "", ""), func(t balance.Target) bool { return t.Standby || t.IsActivator() })
 	if len(targets) == 0 {
-		return nil, []Problem{{Reason: NoEndpoints, Message: "no endpoint is in rotation, so the existing entries are kept",
-			Remedy: "run `fairlead instances " + v.Name + "`"}}
+		return nil, []Problem{{
+			Reason: NoEndpoints, Message: "no endpoint is in rotation, so the existing entries are kept",
+			Remedy: "run `fairlead instances " + v.Name + "`",
+		}}
 	}
 	if t.FixedPort && v.Deployed {
-		return nil, []Problem{{Reason: UnsupportedEndpoints, Message: "the instances have dynamic ports, which address records cannot hold",
-			Remedy: "use a destination that has ports, or point the name at the gateways"}}
+		return nil, []Problem{{
+			Reason: UnsupportedEndpoints, Message: "the instances have dynamic ports, which address records cannot hold",
+			Remedy: "use a destination that has ports, or point the name at the gateways",
+		}}
 	}
 	shares, problems := representable(targets, t)
 	if len(shares) == 0 {
 		return nil, problems
 	}
 	if t.MaxEntries > 0 && len(shares) > t.MaxEntries {
-		problems = append(problems, Problem{Reason: TooManyEndpoints, Message: fmt.Sprintf("only %d of %d endpoints are written", t.MaxEntries, len(shares)),
-			Remedy: "use a load balancer for a service of this size"})
+		problems = append(problems, Problem{
+			Reason: TooManyEndpoints, Message: fmt.Sprintf("only %d of %d endpoints are written", t.MaxEntries, len(shares)),
+			Remedy: "use a load balancer for a service of this size",
+		})
 		// Ordering by hash keeps the subset stable, and spreads it over subnets.
 		hash := func(a netip.AddrPort) uint32 { return crc32.ChecksumIEEE(a.Addr().AsSlice()) }
 		byHash := slices.SortedFunc(maps.Keys(shares), func(a, b netip.AddrPort) int { return cmp.Or(cmp.Compare(hash(a), hash(b)), a.Compare(b)) })
@@ -96,8 +108,10 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 		}
 	}
 	if t.MaxWeight == 0 && slices.ContainsFunc(v.Shares, func(s view.Share) bool { return s.Percent > 0 && s.Percent < 100 }) {
-		problems = append(problems, Problem{Reason: SplitIgnored, Message: "the destination has no weights, so every instance in the traffic split gets an equal share",
-			Remedy: "set each revision's instance count in proportion to its share"})
+		problems = append(problems, Problem{
+			Reason: SplitIgnored, Message: "the destination has no weights, so every instance in the traffic split gets an equal share",
+			Remedy: "set each revision's instance count in proportion to its share",
+		})
 	}
 	// Scaling to the largest share leaves the other weights unchanged when an equal endpoint is removed.
 	want, largest := weights{}, slices.Max(slices.Collect(maps.Values(shares)))
@@ -109,17 +123,44 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 
 func notOverridden(e view.Endpoint) bool { return e.RemovalReason != view.RemovedByOverride }
 
+// ejectedAddresses returns the entries' addresses of the endpoints that v lists but takes out of rotation.
+func ejectedAddresses(v *view.Service, t Traits) map[netip.AddrPort]bool {
+	out := map[netip.AddrPort]bool{}
+	for _, e := range v.Endpoints {
+		if !e.InRotation() {
+			out[t.entryAddress(parseAddress(e.Address))] = true
+		}
+	}
+	return out
+}
+
+// parseAddress returns an invalid address for a host name, or a URL with TLS or a path.
+func parseAddress(address string) netip.AddrPort {
+	host, port, ok := balance.HostPort(address)
+	if ip, err := netip.ParseAddr(host); ok && err == nil && ip.Zone() == "" {
+		return netip.AddrPortFrom(ip, port)
+	}
+	return netip.AddrPort{}
+}
+
+func (t Traits) entryAddress(a netip.AddrPort) netip.AddrPort {
+	if t.OmitsPort {
+		return netip.AddrPortFrom(a.Addr(), 0)
+	}
+	return a
+}
+
 // representable returns the shares of the targets that a destination can hold, and reports the others.
 func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float64, []Problem) {
 	addresses, ports := make([]netip.AddrPort, len(targets)), map[uint16]int{}
 	var commonPort uint16
 	for i, target := range targets {
-		host, port, ok := balance.HostPort(target.Address)
-		ip, err := netip.ParseAddr(host)
-		if !ok || err != nil || ip.Zone() != "" || ip.Is4() && t.NoIPv4 || ip.Is6() && t.NoIPv6 {
+		a := parseAddress(target.Address)
+		if !a.IsValid() || a.Addr().Is4() && t.NoIPv4 || a.Addr().Is6() && t.NoIPv6 {
 			continue
 		}
-		addresses[i] = netip.AddrPortFrom(ip, port)
+		addresses[i] = a
+		port := a.Port()
 		if ports[port]++; ports[port] > ports[commonPort] || ports[port] == ports[commonPort] && port < commonPort {
 			commonPort = port
 		}
@@ -127,13 +168,10 @@ func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float
 	shares := map[netip.AddrPort]float64{}
 	var skipped []string
 	for i, a := range addresses {
-		switch {
-		case !a.IsValid(), t.FixedPort && a.Port() != commonPort:
+		if !a.IsValid() || t.FixedPort && a.Port() != commonPort {
 			skipped = append(skipped, targets[i].Address)
-		case t.OmitsPort:
-			shares[netip.AddrPortFrom(a.Addr(), 0)] += targets[i].Share
-		default:
-			shares[a] += targets[i].Share
+		} else {
+			shares[t.entryAddress(a)] += targets[i].Share
 		}
 	}
 	if len(skipped) == 0 {
@@ -143,8 +181,10 @@ func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float
 	if t.FixedPort {
 		remedy += ", all with the same port"
 	}
-	return shares, []Problem{{Reason: UnsupportedEndpoints, Remedy: remedy,
-		Message: fmt.Sprintf("%d of %d endpoints cannot be written, such as %s", len(skipped), len(targets), skipped[0])}}
+	return shares, []Problem{{
+		Reason: UnsupportedEndpoints, Remedy: remedy,
+		Message: fmt.Sprintf("%d of %d endpoints cannot be written, such as %s", len(skipped), len(targets), skipped[0]),
+	}}
 }
 
 // plan is the difference between a destination and the entries that it should have. Its lists are
@@ -190,9 +230,11 @@ func (p plan) problems() []Problem {
 	if len(p.taken) == 0 {
 		return nil
 	}
-	return []Problem{{Reason: remote.NameCollision,
+	return []Problem{{
+		Reason:  remote.NameCollision,
 		Message: fmt.Sprintf("%d endpoints, such as %s, were registered by someone else, so the sink will never remove them", len(p.taken), p.taken[0]),
-		Remedy:  "deregister them one at a time; the sink then registers them as its own"}}
+		Remedy:  "deregister them one at a time; the sink then registers them as its own",
+	}}
 }
 
 // Action is a kind of change to an entry.
