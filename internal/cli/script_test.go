@@ -38,6 +38,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
@@ -185,6 +186,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	}
 	elector := leader.New(leader.Config{Store: memory.Open(memory.Options{}), ExclusiveStore: true})
 	p.config.Jobs = jobcontroller.New(elector, jobcontroller.Config{HostStates: fakeHosts{p}.States}) // it has no jobs
+	p.config.SourceSpec = orchestrator.Records{Store: p.config.Store}.Get
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go elector.Run(ctx, p.config.Jobs.Task())

@@ -30,7 +30,7 @@ func procedures() map[string][]string {
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
-		fairleadv1.File_fairlead_v1_attest_proto,
+		fairleadv1.File_fairlead_v1_attest_proto, fairleadv1.File_fairlead_v1_source_proto, fairleadv1.File_fairlead_v1_sink_proto,
 	} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
