@@ -45,12 +45,16 @@ type applyCmd struct {
 	fileFlag
 	DryRun bool `name:"dry-run" help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
 	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed."`
+	Watch  bool `name:"watch" help:"Keep running: retry after failures, and apply the file again whenever it changes."`
 	waitFlags
 }
 
 // Run checks all manifests, and then applies them. A manifest is rejected if someone else changes its
 // service in the meantime.
 func (cmd *applyCmd) Run(c *invocation) error {
+	if cmd.Watch {
+		return cmd.watch(c)
+	}
 	set, err := cmd.loadManifests(c)
 	if err != nil {
 		return err

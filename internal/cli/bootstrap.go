@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -31,10 +32,13 @@ type bootstrapCmd struct {
 }
 
 type bootstrapFlags struct {
-	XDS      []string `name:"xds" required:"" placeholder:"ADDR" help:"The --xds address of an agent or relay, as HOST:PORT or unix:PATH. Repeat it for several relays."`
-	Workload string   `name:"workload" xor:"credentials" placeholder:"NAME" help:"Authenticate to an agent as this workload, with a token that is stored in the agent's --data directory."`
-	Identity string   `name:"identity" xor:"credentials" placeholder:"DIR" help:"Authenticate to relays with this identity directory, created by 'fairlead identity caller'."`
-	Zone     string   `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the client. Endpoints in the same zone are preferred. Default: the agent's zone."`
+	XDS       []string `name:"xds" required:"" placeholder:"ADDR" help:"The --xds address of an agent or relay, as HOST:PORT or unix:PATH. Repeat it for several relays."`
+	Workload  string   `name:"workload" xor:"credentials" placeholder:"NAME" help:"Authenticate to an agent as this workload, with a token that is stored in the agent's --data directory."`
+	TokenFile string   `name:"token-file" xor:"credentials" placeholder:"FILE" help:"Authenticate to an agent with the token in this file, which must be one of the agent's --tokens."`
+	Plaintext bool     `name:"plaintext" xor:"transport" help:"Connect without TLS to an agent that runs with --xds-plaintext."`
+	Out       string   `name:"out" placeholder:"FILE" help:"Write to this file instead of standard output."`
+	Identity  string   `name:"identity" xor:"credentials,transport" placeholder:"DIR" help:"Authenticate to relays with this identity directory, created by 'fairlead identity caller'."`
+	Zone      string   `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the client. Endpoints in the same zone are preferred. Default: the agent's zone."`
 }
 
 type bootstrapEnvoyCmd struct {
@@ -92,7 +96,7 @@ func (cmd *bootstrapGRPCCmd) Run(c *invocation) error {
 	return err
 }
 
-// print completes cfg from the flags and writes it to standard output.
+// print completes cfg from the flags and writes it to --out or standard output.
 func (f *bootstrapFlags) print(c *invocation, cfg bootstrap.Config, format func(bootstrap.Config) ([]byte, error)) (err error) {
 	cfg.NodeID, cfg.Zone = "fairlead-"+strings.ToLower(rand.Text()[:10]), f.Zone
 	if err := cfg.Check(); err != nil {
@@ -107,6 +111,8 @@ func (f *bootstrapFlags) print(c *invocation, cfg bootstrap.Config, format func(
 	switch {
 	case f.Identity != "":
 		cfg.IdentityDir, cfg.TrustDomain, err = loadBootstrapIdentity(f.Identity)
+	case f.TokenFile != "":
+		cfg.Token, err = readWorkloadToken(f.TokenFile)
 	case f.Workload != "":
 		cfg.Token, err = agent.EnsureToken(filepath.Join(c.opts.Data, options.XDSTokensFile), f.Workload)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
@@ -120,10 +126,27 @@ func (f *bootstrapFlags) print(c *invocation, cfg bootstrap.Config, format func(
 		return err
 	}
 	text, err := format(cfg)
-	if err == nil {
-		_, err = c.env.Stdout.Write(text)
+	if err != nil {
+		return err
 	}
+	if f.Out != "" {
+		// The client may run as another user, for example in another container of the pod.
+		return os.WriteFile(f.Out, text, 0o644)
+	}
+	_, err = c.env.Stdout.Write(text)
 	return err
+}
+
+func readWorkloadToken(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return "", errcode.New(errcode.Invalid, "", "cannot read --token-file: %w", err)
+	}
+	fields := strings.Fields(string(text))
+	if len(fields) != 1 {
+		return "", errcode.New(errcode.Invalid, "", "%s must contain one token and nothing else", path)
+	}
+	return fields[0], nil
 }
 
 func (f *bootstrapFlags) parseServers() (servers []bootstrap.Server, err error) {
@@ -136,8 +159,8 @@ func (f *bootstrapFlags) parseServers() (servers []bootstrap.Server, err error) 
 			return nil, errcode.New(errcode.Invalid, "use the address at which clients reach the server", "cannot connect to --xds %s", address)
 		case s.Socket != "" && (f.Identity != "" || len(f.XDS) > 1):
 			return nil, errcode.New(errcode.Invalid, "", "a Unix socket cannot be combined with --identity or another --xds address")
-		case !s.Local() && f.Identity == "":
-			return nil, errcode.New(errcode.Invalid, "add --identity DIR; create the directory with `fairlead identity caller NAME --out DIR`",
+		case !s.Local() && f.Identity == "" && !f.Plaintext:
+			return nil, errcode.New(errcode.Invalid, "add --identity DIR; create the directory with `fairlead identity caller NAME --out DIR`. For an agent that runs with --xds-plaintext, add --plaintext",
 				"%s is not a loopback address, so it must be a relay, which requires a client certificate", address)
 		}
 		servers = append(servers, s)

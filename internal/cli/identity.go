@@ -26,6 +26,7 @@ import (
 type identityCmd struct {
 	Caller identityCallerCmd `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
 	Renew  identityRenewCmd  `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
+	Export identityExportCmd `cmd:"" help:"Print this replica's operator credential as a tar archive, for use on another machine."`
 	Show   identityShowCmd   `cmd:"" help:"Show an identity's name, expiry and revocation status."`
 	List   identityListCmd   `cmd:"" help:"List issued and revoked identities."`
 	Revoke identityRevokeCmd `cmd:"" help:"Permanently revoke an identity throughout the cluster."`

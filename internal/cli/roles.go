@@ -135,7 +135,7 @@ type controlCmd struct {
 	regionFlag
 	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
 	Bucket    string `name:"bucket" placeholder:"DIR" help:"Artifact directory, shared by all replicas. Default: bucket/ in the data directory."`
-	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways. Default: the listen address."`
+	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways, as HOST:PORT or IP. Default: the listen address."`
 	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. Hosts, gateways and all other roles must rejoin with new tokens."`
 	Ops       string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	logFlags
@@ -196,13 +196,13 @@ func (cmd *hostCmd) Run(c *invocation) error {
 
 type proberCmd struct {
 	joinFlags
-	Zone string `name:"zone" default:"default" help:"Zone whose instances this prober checks."`
+	Zone string `name:"zone" env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone whose instances this prober checks. Default: the zone named default."`
 	Ops  string `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7705" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
 	logFlags
 }
 
 func (cmd *proberCmd) Run(c *invocation) error {
-	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Ops: cmd.Ops})
+	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmp.Or(cmd.Zone, "default"), Ops: cmd.Ops})
 }
 
 type relayCmd struct {

@@ -278,7 +278,11 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err := checkListenable(listenFlag{"--ops", o.Ops}, listenFlag{"--listen", o.Listen}); err != nil {
 		return err
 	}
-	if err := checkOutputs(o.Outputs, false); err != nil {
+	transport := xdsLocal
+	if o.XDSPlaintext {
+		transport = xdsPlaintext
+	}
+	if err := checkOutputs(o.Outputs, transport); err != nil {
 		return err
 	}
 	a, err := openAgent(p, o, nil)

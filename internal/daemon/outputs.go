@@ -38,17 +38,25 @@ type outputsConfig struct {
 	dnsIdentity   downstream.Identity
 }
 
-// checkOutputs verifies the addresses of the xDS and DNS servers before startup. A relay serves xDS with
-// mutual TLS on any TCP address. Other roles serve it in plain text, and only to local clients.
-func checkOutputs(o options.Outputs, isRelay bool) error {
+// xdsTransport determines the addresses on which a role may serve xDS.
+type xdsTransport int
+
+const (
+	xdsLocal     xdsTransport = iota // plain text, on loopback addresses and Unix sockets
+	xdsPlaintext                     // plain text, on any address
+	xdsMutualTLS                     // on any TCP address
+)
+
+// checkOutputs verifies the addresses of the xDS and DNS servers before startup.
+func checkOutputs(o options.Outputs, transport xdsTransport) error {
 	for _, address := range o.XDS {
 		s, err := bootstrap.ParseServer(address)
 		switch {
 		case err != nil:
 			return errcode.Wrap(errcode.Invalid, "", err)
-		case isRelay && s.Socket != "":
+		case transport == xdsMutualTLS && s.Socket != "":
 			return errcode.New(errcode.Invalid, "use HOST:PORT, or run an agent", "a relay cannot serve xDS on a Unix socket (--xds %s)", address)
-		case !isRelay && !s.Local():
+		case transport == xdsLocal && !s.Local():
 			return errcode.New(errcode.Invalid, "use a loopback address or unix:PATH; to serve other machines, run `fairlead relay --xds`",
 				"cannot serve xDS on %s without TLS", address)
 		case s.Socket != "":

@@ -39,14 +39,16 @@ func listenError(flag, address string, err error) error {
 	return errcode.New(errcode.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
 }
 
-// advertiseAddr returns override if it is set. Otherwise it returns the listen address, with a
-// wildcard IP replaced by the host name.
+// advertiseAddr returns override if it is set; an IP address without a port gets that of listenAddr.
+// Otherwise it returns the listen address, with a wildcard IP replaced by the host name.
 func advertiseAddr(override, listenAddr string) string {
-	if override != "" {
-		return override
-	}
 	host, port, err := net.SplitHostPort(listenAddr)
-	if err != nil {
+	switch {
+	case net.ParseIP(override) != nil:
+		return net.JoinHostPort(override, port)
+	case override != "":
+		return override
+	case err != nil:
 		return listenAddr
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {

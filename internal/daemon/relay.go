@@ -159,7 +159,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	if err := checkOutputs(o.Outputs, true); err != nil {
+	if err := checkOutputs(o.Outputs, xdsMutualTLS); err != nil {
 		return err
 	}
 	r, err := openRelay(p, o)

@@ -111,7 +111,7 @@ func (lc *localCluster) checkOptions() error {
 	if err := checkListeners(lc.opts.Listeners, lc.opts.Proxy); err != nil {
 		return err
 	}
-	if err := checkOutputs(lc.opts.Outputs, false); err != nil {
+	if err := checkOutputs(lc.opts.Outputs, xdsLocal); err != nil {
 		return err
 	}
 	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})

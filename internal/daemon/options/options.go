@@ -148,6 +148,7 @@ type Prober struct {
 // Agent configures `fairlead agent`.
 type Agent struct {
 	Process
+	XDSPlaintext bool // serve xDS without TLS on any address, not only to local clients
 	Join
 	Outputs
 	// IdentityDir holds an existing certificate and key, which are used instead of a join token.

@@ -778,6 +778,30 @@ func TestProberStream_NewReplacesOld(t *testing.T) {
 	})
 }
 
+func TestProbers_RemovedProberStopsAlerting(t *testing.T) {
+	withFleet(t, []string{"a"}, 1, 2, func(f *simFleet) {
+		wantProbers := func(when string, want int) {
+			t.Helper()
+			if all, _, _ := f.leader.Probers(); len(all) != want || len(f.leader.Alerts()) != 0 {
+				t.Errorf("%s: probers = %v, alerts = %v, want %d probers and no alert", when, all, f.leader.Alerts(), want)
+			}
+		}
+		f.advance(5 * time.Second)
+		f.stopProber("p-a2")
+		f.startProber("p-newest", "a") // its record outlives it
+		f.advance(5 * time.Second)
+		f.stopProber("p-newest")
+		f.advance(scheduler.ForgetAfter + time.Minute)
+		wantProbers("after expiry", 1)
+		f.failOver()
+		f.advance(time.Minute)
+		wantProbers("after a failover", 1)
+		f.startProber("p-newest", "a")
+		f.advance(5 * time.Second)
+		wantProbers("after its return", 2)
+	})
+}
+
 func TestProbers_HandlesAreNotReused(t *testing.T) {
 	withFleet(t, []string{"a"}, 1, 2, func(f *simFleet) {
 		f.advance(5 * time.Second)

@@ -14,12 +14,13 @@ import (
 )
 
 const (
-	pemKey  = "PRIVATE KEY"
-	pemCert = "CERTIFICATE"
-	pemCSR  = "CERTIFICATE REQUEST"
+	pemKey   = "PRIVATE KEY"
+	pemECKey = "EC PRIVATE KEY"
+	pemCert  = "CERTIFICATE"
+	pemCSR   = "CERTIFICATE REQUEST"
 )
 
-// Key is a private key and its PKCS #8 PEM encoding.
+// Key is a private key and its PEM encoding.
 type Key struct {
 	Private *ecdsa.PrivateKey
 	PEM     []byte
@@ -38,8 +39,11 @@ func NewKey() (Key, error) {
 	return Key{key, pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der})}, nil
 }
 
-// ParseKey decodes exactly one ECDSA private key.
+// ParseKey decodes exactly one ECDSA private key, in PKCS #8 or SEC 1 form.
 func ParseKey(content []byte) (Key, error) {
+	if key, err := parseSinglePEMBlock(content, pemECKey, x509.ParseECPrivateKey); err == nil {
+		return Key{key, content}, nil
+	}
 	parsed, err := parseSinglePEMBlock(content, pemKey, x509.ParsePKCS8PrivateKey)
 	if err != nil {
 		return Key{}, err

@@ -143,8 +143,9 @@ func (ca *CA) loadCert(path string) error {
 	return ca.checkTrustDomain()
 }
 
+// checkTrustDomain accepts a certificate that names no trust domain, because Helm cannot add one.
 func (ca *CA) checkTrustDomain() error {
-	if len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
+	if len(ca.cert.URIs) == 0 || len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
 		return nil
 	}
 	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", ca.cert.URIs, ca.opt.TrustDomain)

@@ -43,6 +43,8 @@ type ProberRecord struct {
 	// Version is the assignment version that last changed Targets.
 	Version uint64   `json:"version"`
 	Targets []string `json:"targets"` // sorted instance IDs
+	// Expired marks a prober that was removed. Its record remains to reserve NumericID.
+	Expired bool `json:"expired,omitempty"`
 }
 
 func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber, Name: r.Name} }
@@ -113,7 +115,6 @@ type registeredProber struct {
 	lastSeen     time.Time     // local clock; initially when this leader started
 	deadline     time.Time     // the prober is unreachable after this time
 	unreachable  bool          // its targets go to other probers
-	expired      bool          // unreachable for longer than ForgetAfter
 	lastProbe    time.Time     // zero if no result has arrived
 	suspectSince time.Time     // zero unless most of its probes fail
 }
@@ -164,7 +165,11 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		sc.addProber(&registeredProber{ProberRecord: r, stored: true, lastSeen: now, deadline: now.Add(ReconnectGrace)})
+		m := &registeredProber{ProberRecord: r, stored: true, lastSeen: now, unreachable: r.Expired}
+		if !r.Expired {
+			m.deadline = now.Add(ReconnectGrace)
+		}
+		sc.addProber(m)
 		sc.version = max(sc.version, r.Version)
 	}
 	sc.updateHasProbers()
@@ -187,7 +192,7 @@ func (sc *Scheduler) CheckProbers() {
 			m.unreachable = false
 			sc.scheduleFullPlan()
 			sc.cfg.Log.Info("prober is reachable again", "prober", m.Name, "zone", m.Zone)
-		case timedOut && !m.expired && now.Sub(m.lastSeen) > ForgetAfter:
+		case timedOut && !m.Expired && now.Sub(m.lastSeen) > ForgetAfter:
 			sc.expireProber(m)
 		}
 		if !m.unreachable {
@@ -206,14 +211,14 @@ func (sc *Scheduler) CheckProbers() {
 
 // expireProber removes a prober that has been unreachable for longer than ForgetAfter.
 func (sc *Scheduler) expireProber(m *registeredProber) {
-	m.expired = true
+	m.Expired, m.stored = true, false
 	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)
 	if m.NumericID != sc.maxProberID { // keep the highest ID stored, so that IDs are not reused
 		delete(sc.probers, m.Name)
 		delete(sc.probersByNumericID, m.NumericID)
 		sc.pendingDeletes[m.Name] = true
-		sc.scheduleFullPlan()
 	}
+	sc.scheduleFullPlan()
 	if sc.updateHasProbers(); !sc.hasProbers {
 		sc.cfg.OnAvailability()
 	}
@@ -223,7 +228,7 @@ func (sc *Scheduler) expireProber(m *registeredProber) {
 func (sc *Scheduler) updateHasProbers() {
 	sc.hasProbers = false
 	for _, m := range sc.probers {
-		sc.hasProbers = sc.hasProbers || !m.expired
+		sc.hasProbers = sc.hasProbers || !m.Expired
 	}
 }
 
@@ -285,6 +290,9 @@ func (sc *Scheduler) Probers() (probers []ProberState, unassigned int) {
 		}
 	}
 	for _, m := range sc.sortedProbers() {
+		if m.Expired {
+			continue
+		}
 		s := ProberState{
 			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
 			Targets: targets[m.NumericID], CrossZone: crossZone[m.NumericID], AssignmentVersion: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,

@@ -93,7 +93,8 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	}
 	s.markSeen()
 	if m.NumericID == 0 || !m.stored || m.unreachable {
-		m.unreachable, m.expired = false, false
+		m.stored = m.stored && !m.Expired
+		m.unreachable, m.Expired = false, false
 		sc.scheduleFullPlan()
 	}
 	if sc.updateHasProbers(); first {
