@@ -25,6 +25,13 @@ build: ## build bin/fairlead (the default)
 	@mkdir -p bin
 	go build -ldflags "-X github.com/fairlead-platform/fairlead/internal/cli.version=$(VERSION)" -o bin/fairlead ./cmd/fairlead
 
+IMAGE ?= fairlead:$(VERSION)
+DOCKER ?= docker
+
+.PHONY: image
+image: ## build the container image IMAGE with DOCKER (docker, podman or buildah)
+	$(DOCKER) build --build-arg VERSION=$(VERSION) -t $(IMAGE) $(IMAGEFLAGS) .
+
 .PHONY: demo
 demo: build ## start a local cluster and demonstrate a rollout under load
 	@scripts/demo.sh

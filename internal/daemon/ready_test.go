@@ -98,6 +98,8 @@ func TestAdvertiseAddr(t *testing.T) {
 		{"", "[::]:7700", name + ":7700"},
 		{"", "0.0.0.0:7700", name + ":7700"},
 		{"control.example:443", "0.0.0.0:7700", "control.example:443"},
+		{"10.0.0.5", "[::]:7700", "10.0.0.5:7700"},
+		{"fd00::5", "[::]:7700", "[fd00::5]:7700"},
 		{"", "no address", "no address"},
 	} {
 		if got := advertiseAddr(c.named, c.listening); got != c.want {

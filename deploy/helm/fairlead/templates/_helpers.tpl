@@ -1,0 +1,158 @@
+{{/* The prefix of all names. It leaves room for a component and a StatefulSet's revision hash. */}}
+{{- define "fairlead.name" -}}
+{{- $name := contains "fairlead" .Release.Name | ternary .Release.Name (printf "%s-fairlead" .Release.Name) -}}
+{{- if gt (len $name) 40 }}{{ fail (printf "the name %s is longer than 40 characters: choose a shorter release name" $name) }}{{ end -}}
+{{- $name -}}
+{{- end -}}
+
+{{- define "fairlead.keysSecret" -}}
+{{- .Values.keys.existingSecret | default (printf "%s-keys" (include "fairlead.name" .)) -}}
+{{- end -}}
+
+{{/* The addresses of all replicas. Members fail over between them, whether or not they are ready. */}}
+{{- define "fairlead.controlAddresses" -}}
+{{- $name := include "fairlead.name" . -}}
+{{- range $i := until (int .Values.control.replicas) -}}
+{{- if $i }},{{ end }}{{ $name }}-control-{{ $i }}.{{ $name }}-replicas.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:7700
+{{- end -}}
+{{- end -}}
+
+{{/* The templates below take a list of the root context and a component's name. */}}
+
+{{- define "fairlead.selector" -}}
+app.kubernetes.io/name: fairlead
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ index . 1 }}
+{{- end -}}
+
+{{/* An optional third element replaces the component in the object's name. */}}
+{{- define "fairlead.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "fairlead.name" $ }}-{{ last . }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "fairlead.selector" . | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service }}
+{{- end -}}
+
+{{- define "fairlead.podMetadata" -}}
+{{- $values := get (first .).Values (last .) -}}
+labels:
+  {{- include "fairlead.selector" . | nindent 2 }}
+  {{- with $values.podLabels }}{{ toYaml . | nindent 2 }}{{ end }}
+annotations:
+  kubectl.kubernetes.io/default-container: {{ last . }}
+  {{- with $values.podAnnotations }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end -}}
+
+{{/* A pod's settings. It ends with the list of volumes, which the caller may continue. */}}
+{{- define "fairlead.podSpec" -}}
+{{- $ := first . -}}
+{{- $component := last . -}}
+{{- $values := get $.Values $component -}}
+serviceAccountName: {{ include "fairlead.name" $ }}-{{ $component }}
+automountServiceAccountToken: {{ eq $component "control" }}
+enableServiceLinks: false
+securityContext: {{ toJson $.Values.podSecurityContext }}
+{{- with $.Values.image.pullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+nodeSelector: {{ merge (deepCopy ($values.nodeSelector | default dict)) (dict "kubernetes.io/os" "linux") | toJson }}
+{{- with pick $values "tolerations" "affinity" "priorityClassName" }}
+{{ toYaml . }}
+{{- end }}
+{{- if ne $component "agent" }}
+topologySpreadConstraints:
+{{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+- topologyKey: {{ . }}
+  maxSkew: 1
+  whenUnsatisfiable: ScheduleAnyway
+  labelSelector:
+    matchLabels:
+      {{- include "fairlead.selector" (list $ $component) | nindent 6 }}
+{{- end }}
+{{- end }}
+volumes:
+- name: data
+  emptyDir: {}
+{{- if ne $component "control" }}
+- name: join
+  projected:
+    sources:
+    - serviceAccountToken: {path: token, audience: fairlead, expirationSeconds: 3600}
+    - configMap: {name: {{ include "fairlead.name" $ }}-ca}
+{{- end }}
+{{- with $values.extraVolumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{- define "fairlead.image" -}}
+image: {{ printf "%s:%v" .Values.image.repository .Values.image.tag | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext: {{ toJson .Values.securityContext }}
+{{- end -}}
+
+{{/* The settings of a component's main container, other than its lists. */}}
+{{- define "fairlead.container" -}}
+{{- $ := first . -}}
+name: {{ last . }}
+{{ include "fairlead.image" $ }}
+resources: {{ (get $.Values (last .)).resources | default dict | toJson }}
+terminationMessagePolicy: FallbackToLogsOnError
+startupProbe:
+  httpGet: {path: /healthz, port: ops}
+  periodSeconds: 2
+  failureThreshold: 150
+livenessProbe:
+  httpGet: {path: /healthz, port: ops}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /readyz, port: ops}
+  periodSeconds: 3
+  timeoutSeconds: 3
+{{- end -}}
+
+{{- define "fairlead.args" -}}
+{{- $ := first . -}}
+- --ops=:7701
+- --log-level={{ $.Values.logLevel }}
+- --log-format={{ $.Values.logFormat }}
+{{- if ne (last .) "control" }}
+- --name=$(POD_NAME)
+- --control={{ include "fairlead.controlAddresses" $ }}
+- --attest=kubernetes:{{ $.Values.source.name }}
+- --ca-bundle=/var/run/secrets/fairlead/ca.crt
+{{- end }}
+{{- with (get $.Values (last .)).extraArgs }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{- define "fairlead.env" -}}
+- name: FAIRLEAD_DATA
+  value: /var/lib/fairlead/data
+- name: TMPDIR
+  value: /var/lib/fairlead
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- /* Kubernetes 1.35 and later copy this label from the node. */}}
+- name: FAIRLEAD_ZONE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- with (get (first .).Values (last .)).extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{- define "fairlead.volumeMounts" -}}
+- {name: data, mountPath: /var/lib/fairlead}
+{{- if ne (last .) "control" }}
+- {name: join, mountPath: /var/run/secrets/fairlead, readOnly: true}
+{{- end }}
+{{- with (get (first .).Values (last .)).extraVolumeMounts }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,115 @@
+# docs/howto/helm.md explains these values. Those marked "required" have no default.
+
+image:
+  # repository: registry.example.com/fairlead    # required; build it with `make image`
+  # tag: v1.0.0                                  # required
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+database:
+  # A Secret that holds the URL postgres://USER:PASSWORD@HOST/DATABASE.
+  # secretName: fairlead-database                # required
+  secretKey: url
+
+bucket:
+  # url: s3://fairlead-prod                      # required
+  # The AWS region. EKS sets it for service accounts that have an IAM role.
+  region: ""
+  # The URL of an S3-compatible server.
+  endpoint: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, if there is no IAM role.
+  credentialsSecret: ""
+
+keys:
+  # A Secret with ca.crt, ca.key and secret.key. By default, the chart generates one at the first
+  # install. Set this if your tool renders the chart without access to the cluster, as Argo CD does.
+  existingSecret: ""
+  # The ca.crt of existingSecret. By default, it is read from the cluster.
+  caCertificate: ""
+
+# Fairlead's region, such as eu-west. It cannot be changed after the first start.
+region: ""
+
+# The source for this Kubernetes cluster.
+source:
+  name: local
+  # The namespaces in which Services are discovered. Empty means all.
+  namespaces: []
+
+# More manifests for `fairlead apply`, such as sources, sinks and identity bindings.
+manifests: []
+# - apiVersion: fairlead.dev/v1
+#   kind: Source
+#   metadata: {name: ecs-prod}
+#   spec: {ecs: {cluster: prod, aws: {region: us-east-1}}}
+
+clusterDomain: cluster.local
+logLevel: info
+logFormat: json
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  seccompProfile: {type: RuntimeDefault}
+
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# Each component below also accepts serviceAccountAnnotations, podAnnotations, podLabels,
+# nodeSelector, tolerations, affinity, priorityClassName, extraArgs, extraEnv, extraVolumes and
+# extraVolumeMounts.
+
+control:
+  replicas: 3
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+  # serviceAccountAnnotations:
+  #   eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/fairlead
+  service:
+    type: ClusterIP
+    annotations: {}
+
+relay:
+  enabled: true
+  replicas: 2
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+gateway:
+  enabled: true
+  replicas: 2
+  resources:
+    requests: {cpu: 250m, memory: 128Mi}
+  # How long a terminating gateway keeps accepting connections, until load balancers have removed it.
+  # A rolling update also waits this long after each new gateway is ready.
+  shutdownDelaySeconds: 10
+  # How long it then waits for requests in flight.
+  drainSeconds: 30
+  # A Secret of type kubernetes.io/tls. It enables HTTPS on port 443 of the Service.
+  tlsSecret: ""
+  service:
+    type: ClusterIP
+    annotations: {}
+
+agent:
+  enabled: true
+  resources:
+    requests: {cpu: 20m, memory: 64Mi}
+  # Pods can reach only the agent on their own node, so it runs on all nodes.
+  tolerations:
+  - operator: Exists
+  # A Secret whose key "tokens" has lines of WORKLOAD TOKEN. xDS clients without a token are anonymous.
+  tokensSecret: ""
+  service:
+    # A fixed address, for CoreDNS to forward to.
+    clusterIP: ""
+
+prober:
+  enabled: true
+  # Run two for each zone.
+  replicas: 2
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
