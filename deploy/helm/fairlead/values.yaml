@@ -12,11 +12,10 @@ database:
   secretKey: url
 
 bucket:
+  # For an S3-compatible server, append ?endpoint=URL.
   # url: s3://fairlead-prod                      # required
   # The AWS region. EKS sets it for service accounts that have an IAM role.
   region: ""
-  # The URL of an S3-compatible server.
-  endpoint: ""
   # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, if there is no IAM role.
   credentialsSecret: ""
 

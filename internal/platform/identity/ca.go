@@ -14,8 +14,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -78,7 +76,7 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 }
 
 func (ca *CA) open(dir string) error {
-	if mount := (unix.Statfs_t{}); unix.Statfs(dir, &mount) == nil && mount.Flags&unix.ST_RDONLY != 0 {
+	if fsutil.OnReadOnlyMount(dir) {
 		return ca.loadReadOnly(dir)
 	}
 	if err := makePrivateDir(dir); err != nil {

@@ -120,7 +120,6 @@ readinessProbe:
 - --log-level={{ $.Values.logLevel }}
 - --log-format={{ $.Values.logFormat }}
 {{- if ne (last .) "control" }}
-- --name=$(POD_NAME)
 - --control={{ include "fairlead.controlAddresses" $ }}
 - --attest=kubernetes:{{ $.Values.source.name }}
 - --ca-bundle=/var/run/secrets/fairlead/ca.crt
@@ -135,8 +134,6 @@ readinessProbe:
   value: /var/lib/fairlead/data
 - name: TMPDIR
   value: /var/lib/fairlead
-- name: POD_NAME
-  valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
 {{- /* Kubernetes 1.35 and later copy this label from the node. */}}

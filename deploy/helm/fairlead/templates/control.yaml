@@ -40,9 +40,6 @@ spec:
         {{- with .Values.bucket.region }}
         - {name: AWS_REGION, value: {{ quote . }}}
         {{- end }}
-        {{- with .Values.bucket.endpoint }}
-        - {name: AWS_ENDPOINT_URL_S3, value: {{ quote . }}}
-        {{- end }}
         {{- include "fairlead.env" $this | nindent 8 }}
         {{- with .Values.bucket.credentialsSecret }}
         envFrom:

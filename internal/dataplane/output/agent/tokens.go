@@ -27,7 +27,8 @@ func ReadTokens(path string) (map[string]string, error) {
 	if err != nil {
 		return nil, invalid("%w", err)
 	}
-	if info.Mode().Perm()&0o077 != 0 {
+	// Kubernetes makes root the owner of a mounted Secret, so it has to be readable by others.
+	if info.Mode().Perm()&0o077 != 0 && !fsutil.OnReadOnlyMount(path) {
 		return nil, invalid("the file is accessible to other users (mode %04o)", info.Mode().Perm())
 	}
 	f, err := os.Open(path)
