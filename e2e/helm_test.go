@@ -289,6 +289,17 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.awaitHealthy()
 	r.awaitPayments(r.w.gateway)
 
+	t.Log("the replacement of a retired gateway can join")
+	lost := r.pod("fairlead-gateway-0")
+	r.remove(lost)
+	eventually(t, "the gateway is retired", func() bool {
+		_, err := r.exec("fairlead-control-0", "gateways", "retire", lost.Name)
+		return err == nil
+	})
+	c.Do("DELETE", r.path("pods", lost.Name)+"?gracePeriodSeconds=0", nil, nil)
+	r.awaitPods()
+	r.awaitHealthy()
+
 	t.Log("the keys and the data survive reinstallation")
 	r.helm("uninstall", "fairlead")
 	r.until("all pods have stopped", func() bool { return len(r.pods) == 0 })

@@ -10,7 +10,7 @@ import (
 
 type gatewaysCmd struct {
 	List   gatewaysListCmd   `cmd:"" default:"withargs" help:"List the known gateways."`
-	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway and permanently revoke its name."`
+	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway. If it joined with a token, its name is permanently revoked."`
 }
 
 type gatewaysListCmd struct{}
@@ -51,8 +51,13 @@ type gatewaysRetireCmd struct {
 }
 
 func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
-	if _, err := cl.admin.RetireGateway(c.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: cmd.Name})); err != nil {
+	resp, err := cl.admin.RetireGateway(c.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: cmd.Name}))
+	if err != nil {
 		return apiError(err)
+	}
+	if resp.Msg.GetNameReusable() && c.out.isTable() {
+		c.out.line("gateway %s is retired; its binding lets a replacement join under the same name", cmd.Name)
+		return nil
 	}
 	return c.out.printRetired("gateway", cmd.Name)
 }

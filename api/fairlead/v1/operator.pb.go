@@ -5097,7 +5097,10 @@ func (x *RetireGatewayRequest) GetName() string {
 }
 
 type RetireGatewayResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the name was not revoked, because the gateway joined by attestation and its replacement
+	// may have the same name.
+	NameReusable  bool `protobuf:"varint,1,opt,name=name_reusable,json=nameReusable,proto3" json:"name_reusable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5130,6 +5133,13 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *RetireGatewayResponse) GetNameReusable() bool {
+	if x != nil {
+		return x.NameReusable
+	}
+	return false
 }
 
 type RetireHostRequest struct {
@@ -6204,8 +6214,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\fviews_behind\x18\v \x01(\x05R\vviewsBehind\x12'\n" +
 	"\x0fviews_connected\x18\f \x01(\bR\x0eviewsConnected\"*\n" +
 	"\x14RetireGatewayRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x17\n" +
-	"\x15RetireGatewayResponse\"'\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"<\n" +
+	"\x15RetireGatewayResponse\x12#\n" +
+	"\rname_reusable\x18\x01 \x01(\bR\fnameReusable\"'\n" +
 	"\x11RetireHostRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
 	"\x12RetireHostResponse\"&\n" +

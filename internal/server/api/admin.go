@@ -77,7 +77,7 @@ func gatewayProto(s routing.GatewayState) *fairleadv1.GatewayStatus {
 	return out
 }
 
-// RetireGateway removes a gateway from the cluster and revokes its identity.
+// RetireGateway removes a gateway from the cluster and, if it joined with a token, revokes its identity.
 func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairleadv1.RetireGatewayRequest]) (*connect.Response[fairleadv1.RetireGatewayResponse], error) {
 	name := req.Msg.GetName()
 	known, err := records.List[service.Gateway](ctx, a.store, service.KindGateway, "")
@@ -87,6 +87,13 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairl
 	names := convertAll(known, func(g service.Gateway) string { return g.Name })
 	if err := checkKnownName("gateway", name, names); err != nil {
 		return nil, err
+	}
+	attested, err := a.enrollment.IsAttested(ctx, identity.Gateway, name)
+	if err != nil {
+		return nil, err
+	}
+	if attested { // a StatefulSet gives the replacement the same name
+		return respond(&fairleadv1.RetireGatewayResponse{NameReusable: true}, a.leader.RetireGateway(ctx, name))
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
 	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeInTransaction(ctx, identity.Gateway, name, "retired", retire))

@@ -198,6 +198,13 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, tokenID string,
 	return err
 }
 
+// IsAttested reports whether a name belongs to a workload that joined by attestation.
+func (s *Service) IsAttested(ctx context.Context, role identity.Role, name string) (bool, error) {
+	key := issuedRecordKey(role, name)
+	rec, _, _, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
+	return rec.Owner != "", err
+}
+
 // List returns the records of issued and revoked identities.
 func (s *Service) List(ctx context.Context) ([]IssuedIdentity, []Revocation, error) {
 	issued, err := records.List[IssuedIdentity](ctx, s.Store, service.KindIdentity, "")
