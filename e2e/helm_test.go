@@ -26,8 +26,9 @@ import (
 )
 
 const (
-	chartDir      = "../deploy/helm/fairlead"
-	chartRequired = "--set=image.repository=fairlead,image.tag=test,database.secretName=database,bucket.url=s3://fairlead"
+	chartDir              = "../deploy/helm/fairlead"
+	chartImageAndDatabase = "--set=image.repository=fairlead,image.tag=test,database.secretName=database"
+	chartRequired         = chartImageAndDatabase + ",bucket.url=s3://fairlead"
 )
 
 func TestHelm_ChecksValues(t *testing.T) {
@@ -116,8 +117,7 @@ func (r *helmRelease) deploy(command string, flags ...string) {
 	r.t.Helper()
 	values := filepath.Join(r.dir, "values.yaml")
 	r.check(os.WriteFile(values, []byte(helmValues), 0o600))
-	required := strings.TrimSuffix(chartRequired, ",bucket.url=s3://fairlead")
-	r.helm(append([]string{command, "fairlead", chartDir, "--wait", "--values=" + values, required}, flags...)...)
+	r.helm(append([]string{command, "fairlead", chartDir, "--wait", "--values=" + values, chartImageAndDatabase}, flags...)...)
 	r.awaitPods()
 	r.w.gateway = r.serviceAddress("fairlead-gateway", 80)
 }
@@ -177,8 +177,8 @@ func (r *helmRelease) awaitHealthy() (leader string) {
 	return leader
 }
 
-// awaitPayments waits until both pods of the service have responded through a proxy.
-func (r *helmRelease) awaitPayments(proxy string) {
+// awaitPayments waits until n pods of the service have responded through a proxy.
+func (r *helmRelease) awaitPayments(proxy string, n int) {
 	r.t.Helper()
 	client, seen := *r.w, map[string]bool{}
 	client.gateway = proxy
@@ -187,7 +187,7 @@ func (r *helmRelease) awaitPayments(proxy string) {
 		if code, body, _, _ := client.tryGet("payments", "/"); code == http.StatusOK {
 			seen[body] = true
 		}
-		return len(seen) == 2
+		return len(seen) == n
 	})
 }
 
@@ -244,12 +244,12 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.cli("instances payments", pods["zone-a"].Address(), pods["zone-b"].Address())
 	r.cli("expose payments")
 	r.awaitDNS(pods)
-	r.awaitPayments(r.w.gateway)
+	r.awaitPayments(r.w.gateway, 2)
 	if tlstest.Serial(r.serviceAddress("fairlead-gateway", 443), "payments.localhost") == "" {
 		t.Error("the gateways do not serve HTTPS")
 	}
 	envoy := r.startEnvoy()
-	r.awaitPayments(envoy)
+	r.awaitPayments(envoy, 1) // the one in its agent's zone
 	r.cli("clients list payments", "/shop")
 
 	t.Log("an operator uses the API from outside")
@@ -270,15 +270,17 @@ func TestHelm_RunsCluster(t *testing.T) {
 		t.Errorf("%d pods were replaced", r.started-before)
 	}
 
-	t.Log("an upgrade replaces every pod while the gateways serve")
-	stop := r.startRequests()
+	t.Log("an upgrade replaces every pod, and no request fails")
+	viaGateways, viaEnvoy := r.startRequests(r.w.gateway), r.startRequests(envoy)
 	r.deploy("upgrade", "--set=image.tag=next")
-	stop()
+	viaGateways.finish()
+	viaEnvoy.finish()
 	if r.started != before+helmPods {
 		t.Errorf("%d pods were replaced, want %d", r.started-before, helmPods)
 	}
 	leader := r.awaitHealthy()
 	r.awaitDNS(pods)
+	r.cli("clients list payments", "/shop")
 
 	t.Log("pods that vanish leave no members or alerts behind")
 	for _, name := range []string{leader, "fairlead-gateway-1", "fairlead-prober-1"} {
@@ -287,7 +289,7 @@ func TestHelm_RunsCluster(t *testing.T) {
 	}
 	r.awaitPods()
 	r.awaitHealthy()
-	r.awaitPayments(r.w.gateway)
+	r.awaitPayments(r.w.gateway, 2)
 
 	t.Log("the replacement of a retired gateway can join")
 	lost := r.pod("fairlead-gateway-0")
@@ -311,13 +313,14 @@ func TestHelm_RunsCluster(t *testing.T) {
 		t.Error("the keys have changed")
 	}
 	r.awaitHealthy()
-	r.awaitPayments(r.w.gateway)
+	r.awaitPayments(r.w.gateway, 2)
 }
 
-// startRequests calls the service through the gateways until stop is called. Any failure fails the test.
-func (r *helmRelease) startRequests() (stop func()) {
+// startRequests calls the service through a proxy. Unlike startLoad, it ignores revisions.
+func (r *helmRelease) startRequests(proxy string) *load {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	l, client := &load{t: r.t, stop: cancel}, *r.w
+	client.gateway = proxy
 	l.wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			if code, body, _, err := client.tryGet("payments", "/"); code != http.StatusOK {
@@ -327,5 +330,5 @@ func (r *helmRelease) startRequests() (stop func()) {
 			}
 		}
 	})
-	return func() { l.finish() }
+	return l
 }

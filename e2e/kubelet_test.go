@@ -263,12 +263,23 @@ func (k *kubelet) pod(name string) *kubeletPod {
 	return nil
 }
 
+// schedule returns the node for a pod: that of its DaemonSet, or the one that spreads its siblings best.
+func (k *kubelet) schedule(pod corev1.Pod) string {
+	if a := pod.Spec.Affinity; a != nil {
+		return a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms[0].MatchFields[0].Values[0]
+	}
+	siblings := map[string]int{}
+	for _, p := range k.pods {
+		if p.Name != pod.Name && p.matches(pod.Spec.TopologySpreadConstraints[0].LabelSelector.MatchLabels) {
+			siblings[p.Labels[zoneLabel]]++
+		}
+	}
+	return "node-" + slices.MinFunc(k.zones, func(a, b string) int { return siblings[a] - siblings[b] })
+}
+
 func (k *kubelet) start(pod corev1.Pod) {
 	k.started++
-	node := "node-" + k.zones[k.started%len(k.zones)]
-	if a := pod.Spec.Affinity; a != nil { // set by the DaemonSet controller
-		node = a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms[0].MatchFields[0].Values[0]
-	}
+	node := k.schedule(pod)
 	k.cluster.Do("POST", k.path("pods", pod.Name, "binding"), kubetest.Object{"metadata": kubetest.Object{"name": pod.Name}, "target": kubetest.Object{"name": node}}, nil)
 	pod.Labels[zoneLabel] = strings.TrimPrefix(node, "node-") // as the API server does since 1.35
 
