@@ -169,7 +169,7 @@ func (c *s3Cluster) failOver(leader, standby *member) {
 	eventually(c.t, "hosts and gateways connect to the new leader", func() bool {
 		return strings.Count(c.run("hosts").stdout, " yes ") == len(c.hosts) && strings.Count(c.run("gateways").stdout, " yes ") == len(c.gateways)
 	})
-	c.must("resolve", "hello")
+	eventually(c.t, "the new leader publishes a view", func() bool { return c.run("resolve", "hello").code == 0 })
 }
 
 // awaitObject waits for an object with the prefix, and returns its key.

@@ -9,11 +9,11 @@ containers=(runc slirp4netns newuidmap unshare nsenter)
 integration=(
   gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox dig "${containers[@]}"
 )
-cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer)
+cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer prometheus)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
-  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver "${containers[@]}") ;;
+  bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 

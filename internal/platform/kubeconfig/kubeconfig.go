@@ -2,10 +2,9 @@
 package kubeconfig
 
 import (
+	"cmp"
 	"log/slog"
 	"sync"
-
-	"cmp"
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"

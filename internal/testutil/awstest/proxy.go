@@ -95,6 +95,10 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
+	if r.Header.Get("Smithy-Protocol") == "rpc-v2-cbor" {
+		serveCBOR(w, r, body, p)
+		return
+	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	call := Call{Action: signingService(r) + ":" + operation(r, body), Body: string(body)}
 	p.mu.Lock()

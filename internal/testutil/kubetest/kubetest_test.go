@@ -5,6 +5,7 @@ package kubetest
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
@@ -25,6 +26,9 @@ func TestCluster_PublishesPodsAfterRestart(t *testing.T) {
 	c.RestartAPIServer()
 	pod := c.AddPod(PodSpec{Name: "web-1", Namespace: "shop", App: "web", Zone: "zone-b"})
 	c.Kubectl("--kubeconfig", c.KubeconfigFor("shop", "default"), "auth", "whoami")
-	for !strings.Contains(c.Kubectl("get", "endpointslices", "-n", "shop", "-o", "json"), pod.Zone) {
+	for deadline := time.Now().Add(startTimeout); !strings.Contains(c.Kubectl("get", "endpointslices", "-n", "shop", "-o", "json"), pod.Zone); {
+		if time.Now().After(deadline) {
+			t.Fatal("the pod is in no EndpointSlice")
+		}
 	}
 }

@@ -11,13 +11,11 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/service/ec2"
 	"github.com/aws/aws-sdk-go-v2/service/ecs"
 	"github.com/aws/aws-sdk-go-v2/service/ecs/types"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
 	"github.com/fairlead-platform/fairlead/internal/platform/awsconfig"
-	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
 const (
@@ -30,14 +28,24 @@ const (
 // client reads one cluster. It is safe for concurrent use.
 type client struct {
 	cluster     string
-	ecs         *ecs.Client
-	ec2         *ec2.Client
+	ecs         operations
+	ec2         awspoll.EC2
 	definitions cache[definition] // by ARN
 	hostIPs     cache[string]     // by the ARN of a container instance
 }
 
+type operations struct {
+	ListTasks                  awspoll.Operation[ecs.ListTasksInput, ecs.ListTasksOutput, ecs.Options]
+	DescribeTasks              awspoll.Operation[ecs.DescribeTasksInput, ecs.DescribeTasksOutput, ecs.Options]
+	DescribeTaskDefinition     awspoll.Operation[ecs.DescribeTaskDefinitionInput, ecs.DescribeTaskDefinitionOutput, ecs.Options]
+	DescribeContainerInstances awspoll.Operation[ecs.DescribeContainerInstancesInput, ecs.DescribeContainerInstancesOutput, ecs.Options]
+}
+
 func newClient(cfg aws.Config, cluster string) *client {
-	return &client{cluster: cluster, ecs: ecs.NewFromConfig(cfg), ec2: ec2.NewFromConfig(cfg)}
+	c := ecs.NewFromConfig(cfg)
+	return &client{cluster: cluster, ec2: awspoll.NewEC2(cfg), ecs: operations{
+		c.ListTasks, c.DescribeTasks, c.DescribeTaskDefinition, c.DescribeContainerInstances,
+	}}
 }
 
 // listTasks returns the IDs of the tasks whose desired status is RUNNING.
@@ -100,12 +108,7 @@ func (c *client) convert(ctx context.Context, described []types.Task) ([]task, e
 			continue
 		}
 		def, err := c.definition(ctx, aws.ToString(t.TaskDefinitionArn))
-		if _, rejected := errors.AsType[*types.ClientException](err); rejected {
-			// This concerns one definition, and must not stop the discovery of other tasks.
-			tasks[i].instance.Revision = path.Base(aws.ToString(t.TaskDefinitionArn))
-			tasks[i].problem = &remote.Error{Reason: remote.NotFound, Remedy: "replace the tasks that use this task definition", Err: err}
-			continue
-		} else if err != nil {
+		if err != nil {
 			return nil, err
 		}
 		definitions[i], tasks[i].service = def, def.tagsWith(t.Tags)[awspoll.ServiceTag]
@@ -164,7 +167,7 @@ func (c *client) describeHosts(ctx context.Context, arns []string) (map[string]s
 	for _, host := range out.ContainerInstances {
 		ids = append(ids, aws.ToString(host.Ec2InstanceId))
 	}
-	machines, err := awspoll.DescribeMachines(ctx, c.ec2, ids)
+	machines, err := c.ec2.Machines(ctx, ids)
 	if err != nil {
 		return nil, err
 	}

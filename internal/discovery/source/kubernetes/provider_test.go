@@ -127,6 +127,7 @@ func TestRun_FaultsRemoveNothing(t *testing.T) {
 		"second page fails": {status(500, func(r *http.Request) bool { return r.URL.Query().Has("continue") }), true, remote.Unreachable, time.Second, maxRetryDelay},
 		"listing expires":   {status(410, func(r *http.Request) bool { return r.URL.Query().Has("continue") }), true, remote.Unreachable, soon, maxRetryDelay},
 		"refused":           {fail(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}), false, remote.Unreachable, soon, maxReconnectDelay},
+		"bad gateway":       {status(502, nil), false, remote.Unreachable, soon, maxReconnectDelay},
 		"untrusted":         {fail(&tls.CertificateVerificationError{}), false, remote.Misconfigured, soon, maxRetryDelay},
 		"hung":              {hang, false, remote.Unreachable, soon, pageTimeout + maxRetryDelay},
 	} {

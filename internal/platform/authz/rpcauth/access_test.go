@@ -30,6 +30,7 @@ func procedures() map[string][]string {
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
+		fairleadv1.File_fairlead_v1_attest_proto,
 	} {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
@@ -63,7 +64,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService IdentityService/Renew",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/IssueService IdentityService/Renew",
-		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService RegistryService ResolveService BindingAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService SinkAPIService RegistryService ResolveService BindingAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",
