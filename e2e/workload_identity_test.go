@@ -43,8 +43,10 @@ func newAttestCluster(t *testing.T) *attestCluster {
 	c := &attestCluster{fixture: newFixture(t)}
 	c.servers = []string{porttest.Free(t), c.api}
 	shared := t.TempDir()
-	args := []string{"control", "--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
-		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "secret.key")}
+	args := []string{
+		"control", "--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
+		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "secret.key"),
+	}
 	c.leader = c.start(slices.Concat(args, []string{"--api", c.api, "--ops", c.ops})...)
 	c.leader.waitFor("this replica is now the leader")
 	c.standby = c.start(slices.Concat(args, []string{"--api", c.servers[0], "--ops", porttest.Free(t), "--data", filepath.Join(c.data, "b")})...)

@@ -146,9 +146,11 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	return g, nil
 }
 
-// checkReady succeeds if the gateway is connected to the control plane or has a cached route table.
+// checkReady succeeds if the gateway has a route table, which may be a cached one.
 func (g *gatewayRole) checkReady() error {
 	switch s := g.routes.Status(); {
+	case s.Connected && g.routes.Table() == nil:
+		return errors.New("waiting for the first route table")
 	case s.Connected:
 		return nil
 	case g.routes.Table() == nil:

@@ -57,8 +57,10 @@ func (f *fixture) elect(addresses ...string) {
 		if spec.GetHaproxy() == nil {
 			return Destination{}, errcode.Invalid
 		}
-		return Destination{Type: "memory", ID: spec.GetHaproxy().GetBackend(), Delay: time.Minute, Interval: time.Second,
-			Open: func(_ context.Context, o sink.Owner, l sink.Ledger) (sink.Driver, error) { return f.lb.Open(o, l), nil }}, nil
+		return Destination{
+			Type: "memory", ID: spec.GetHaproxy().GetBackend(), Delay: time.Minute, Interval: time.Second,
+			Open: func(_ context.Context, o sink.Owner, l sink.Ledger) (sink.Driver, error) { return f.lb.Open(o, l), nil },
+		}, nil
 	}})
 	ctx, cancel := context.WithCancel(f.t.Context())
 	wait := f.Start(ctx, f)

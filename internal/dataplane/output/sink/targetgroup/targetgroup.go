@@ -159,8 +159,10 @@ func (d *Driver) registerValid(ctx context.Context, targets []types.TargetDescri
 	if half := len(targets) / 2; half > 0 {
 		return cmp.Or(d.registerValid(ctx, targets[:half]), d.registerValid(ctx, targets[half:]))
 	}
-	return &remote.Error{Reason: remote.Misconfigured, Err: fmt.Errorf("cannot register %s: %w", *targets[0].Id, err),
-		Remedy: "use private addresses, and set --all-zones if they are outside the target group's VPC"}
+	return &remote.Error{
+		Reason: remote.Misconfigured, Err: fmt.Errorf("cannot register %s: %w", *targets[0].Id, err),
+		Remedy: "use private addresses, and set --all-zones if they are outside the target group's VPC",
+	}
 }
 
 // Remove implements [sink.Driver].
