@@ -14,8 +14,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -78,7 +76,7 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 }
 
 func (ca *CA) open(dir string) error {
-	if mount := (unix.Statfs_t{}); unix.Statfs(dir, &mount) == nil && mount.Flags&unix.ST_RDONLY != 0 {
+	if fsutil.OnReadOnlyMount(dir) {
 		return ca.loadReadOnly(dir)
 	}
 	if err := makePrivateDir(dir); err != nil {
@@ -172,8 +170,9 @@ func (ca *CA) parseCert(path string, content []byte) error {
 	return ca.checkTrustDomain()
 }
 
+// checkTrustDomain accepts a certificate that names no trust domain, because Helm cannot add one.
 func (ca *CA) checkTrustDomain() error {
-	if len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
+	if len(ca.cert.URIs) == 0 || len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
 		return nil
 	}
 	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", ca.cert.URIs, ca.opt.TrustDomain)
