@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -29,7 +30,12 @@ const (
 	archiveTrimInterval    = 6 * time.Hour // how often expired archive files are deleted
 )
 
-const evidenceTrimIntervalSeconds = 600
+const (
+	evidenceTrimIntervalSeconds = 600
+	// evidenceTrimTimeout limits how long deletions delay writes, for example after the retention was
+	// reduced. The next cleanup continues them.
+	evidenceTrimTimeout = time.Minute
+)
 
 // Default retention periods.
 const (
@@ -118,6 +124,10 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 	orphans := a.Orphans(a.Writer.servicesWithRecords())
 	for name, deletes := range orphans {
 		if previousOrphans[name] == nil { // first seen now, so it may be a service that is being created
+			continue
+		}
+		// An orchestrator's service still exists while it is scaled to zero.
+		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator {
 			continue
 		}
 		err := a.archiveAll(ctx, name)
@@ -258,11 +268,17 @@ func (a *Archiver) RunEvidenceFlusher(ctx context.Context, flushDue <-chan struc
 		}
 		a.flushEvidence(ctx)
 		if written%(evidenceTrimIntervalSeconds/evidence.TicksPerFlush) == 0 {
-			cutoff := a.Tick() - int64(a.Retention.Evidence/time.Second)
-			if err := a.Evidence.Trim(ctx, cutoff, a.Retention.MaxEvidenceBytes); err != nil && ctx.Err() == nil {
-				a.Log.Warn("cannot delete old health data", "error", err)
-			}
+			a.trimEvidence(ctx)
 		}
+	}
+}
+
+func (a *Archiver) trimEvidence(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, evidenceTrimTimeout)
+	defer cancel()
+	cutoff := a.Tick() - int64(a.Retention.Evidence/time.Second)
+	if err := a.Evidence.Trim(limited, cutoff, a.Retention.MaxEvidenceBytes); err != nil && ctx.Err() == nil {
+		a.Log.Warn("cannot delete old health data", "error", err)
 	}
 }
 
