@@ -216,7 +216,7 @@ func (lc *localCluster) join(ctx context.Context) error {
 
 // isReady reports whether the replica is the leader and the gateway and all hosts are connected.
 func (lc *localCluster) isReady() bool {
-	if !lc.control.elector.Leading() || !lc.gateway.routes.Status().Connected {
+	if !lc.control.elector.Leading() || !lc.gateway.routes.Status().Connected || lc.gateway.checkReady() != nil {
 		return false
 	}
 	if lc.agent != nil && !lc.agent.resolver.Status().Connected {
