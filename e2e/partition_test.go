@@ -11,15 +11,15 @@ import (
 	"testing"
 )
 
-// netns is a network namespace with one link to the control plane and one to hosts and clients. It
+// partitionedNetwork is a network namespace with one link to the control plane and one to hosts and clients. It
 // never outlives the test process.
-type netns struct {
+type partitionedNetwork struct {
 	t                            *testing.T
 	enter                        []string // command prefix that enters the namespace
 	controlIP, hostIP, gatewayIP string
 }
 
-func newNetns(t *testing.T) *netns {
+func newPartitionedNetwork(t *testing.T) *partitionedNetwork {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Fatal("this test creates a network namespace and must run as root")
@@ -52,13 +52,13 @@ func newNetns(t *testing.T) *netns {
 		t.Fatalf("cannot create a network namespace: unshare -n exited: %v", err)
 	}
 	pid := strconv.Itoa(nsProcess.Process.Pid)
-	f := &netns{t: t, enter: []string{"nsenter", "-t", pid, "-n"}}
+	f := &partitionedNetwork{t: t, enter: []string{"nsenter", "-t", pid, "-n"}}
 	f.link(pid)
 	return f
 }
 
 // link creates both links. The first unused interface name determines the subnet.
-func (f *netns) link(pid string) {
+func (f *partitionedNetwork) link(pid string) {
 	f.t.Helper()
 	for n := os.Getpid() % 200; ; n = (n + 1) % 200 {
 		name := fmt.Sprintf("flt%d", n)
@@ -85,22 +85,22 @@ func (f *netns) link(pid string) {
 	}
 }
 
-func (f *netns) run(args ...string) {
+func (f *partitionedNetwork) run(args ...string) {
 	f.t.Helper()
 	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
 		f.t.Fatalf("%v: %v\n%s", args, err, out)
 	}
 }
 
-func (f *netns) runInside(args ...string) {
+func (f *partitionedNetwork) runInside(args ...string) {
 	f.t.Helper()
 	f.run(append(f.enter[:len(f.enter):len(f.enter)], args...)...)
 }
 
 // partition silently drops all packets to and from the control plane.
-func (f *netns) partition() { f.runInside("ip", "link", "set", "dev", "c", "down") }
+func (f *partitionedNetwork) partition() { f.runInside("ip", "link", "set", "dev", "c", "down") }
 
-func (f *netns) heal() { f.runInside("ip", "link", "set", "dev", "c", "up") }
+func (f *partitionedNetwork) heal() { f.runInside("ip", "link", "set", "dev", "c", "up") }
 
 // deployWithout deploys each release while a gateway is unreachable, and expects a warning that names
 // it. After two releases, the gateway's revision is neither serving nor warm.
@@ -131,7 +131,7 @@ func (p *cluster) waitGracePeriod(meanwhile func()) {
 
 func TestGateway_PartitionedDuringDeployKeepsServing(t *testing.T) {
 	t.Parallel()
-	f := newNetns(t)
+	f := newPartitionedNetwork(t)
 	p := newCluster(t, clusterOptions{controlIP: f.controlIP, hostArgs: []string{"--advertise", f.hostIP}})
 	p.addGatewayAt("far", gatewayOptions{control: p.api, listen: f.gatewayIP + ":8080", hostListen: f.gatewayIP + ":7702", enter: f.enter}, p.token("gateway"))
 	p.deploy("hello")
