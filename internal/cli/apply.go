@@ -44,7 +44,7 @@ func (f fileFlag) readBytes(c *invocation) (text []byte, dir string, err error) 
 type applyCmd struct {
 	fileFlag
 	DryRun bool `name:"dry-run" help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
-	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed."`
+	Force  bool `name:"force" help:"Create new revisions, and resolve image tags again, even if nothing has changed. Update sources even if that loses their instances."`
 	Watch  bool `name:"watch" help:"Keep running: retry after failures, and apply the file again whenever it changes."`
 	waitFlags
 }

@@ -20,6 +20,7 @@ type manifestSet struct {
 	secrets  map[string]manifest.Secret
 
 	integrations []manifest.Integration
+	force        bool // set by buildRequests
 }
 
 type manifestService struct {
@@ -113,7 +114,8 @@ func (s *manifestService) uploadProgram(c *invocation, cl *client) error {
 
 // buildRequests reads each deployed service, and builds the request that would replace it. With force,
 // each request creates a revision and resolves its image again.
-func (set manifestSet) buildRequests(c *invocation, cl *client, force bool) error {
+func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) error {
+	set.force = force
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
 		if err == nil {

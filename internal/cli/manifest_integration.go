@@ -14,10 +14,10 @@ import (
 const resultUnchanged = "unchanged"
 
 // setIntegration stores or only validates x. It returns created, updated or unchanged.
-func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun bool) (result string, err error) {
+func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun, force bool) (result string, err error) {
 	switch spec := x.Spec.(type) {
 	case *fairleadv1.SourceSpec:
-		result, err = resultOf(inv, cl.SetSource, &fairleadv1.SetSourceRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
+		result, err = resultOf(inv, cl.SetSource, &fairleadv1.SetSourceRequest{Name: x.Name, Spec: spec, DryRun: dryRun, Force: force})
 	case *fairleadv1.ExternalServiceSpec:
 		result, err = resultOf(inv, cl.SetServiceSources, &fairleadv1.SetServiceSourcesRequest{Service: x.Name, Sources: spec.GetSources(), DryRun: dryRun})
 	case *fairleadv1.SinkSpec:
@@ -50,7 +50,7 @@ func (set manifestSet) checkIntegrations(c *invocation, cl *client) (diffs []man
 				return nil, fmt.Errorf("%s %s: %w", x.Kind, x.Name, err)
 			}
 		}
-		result, err := c.setIntegration(cl, x, true)
+		result, err := c.setIntegration(cl, x, true, set.force)
 		if err != nil {
 			return nil, err
 		}
@@ -81,7 +81,7 @@ func (inv *invocation) checkSourcesExist(cl *client, names []string, inFile map[
 
 func (set manifestSet) applyIntegrations(c *invocation, cl *client) (written bool, _ error) {
 	for _, x := range set.integrations {
-		result, err := c.setIntegration(cl, x, false)
+		result, err := c.setIntegration(cl, x, false, set.force)
 		if err != nil {
 			return written, err
 		}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -48,6 +49,9 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, p.yesOrRedNo(s.GetReachable())})
 	}
 	p.printTable("SOURCE NAME REPORTED REGISTERED LAG REACHABLE", rows)
+	if slices.ContainsFunc(m.GetSources(), func(s *fairleadv1.RuntimeSource) bool { return s.GetSource() == "orchestrator" }) {
+		defer p.line("Sources that cannot be read and instances that are ignored are not compared. Run `fairlead source list`.")
+	}
 	if len(m.GetDifferences()) == 0 {
 		p.line("No differences found.")
 		return

@@ -27,8 +27,13 @@ type sourceNameArg struct {
 	Name string `arg:"" noun:"source" help:"Name of the source."`
 }
 
-type sourceAddKubernetesCmd struct {
+type sourceAddArgs struct {
 	sourceNameArg
+	Force bool `name:"force" help:"Update the source even if the new settings cannot list its current instances."`
+}
+
+type sourceAddKubernetesCmd struct {
+	sourceAddArgs
 	Kubeconfig     string   `name:"kubeconfig" xor:"kubeconfig" placeholder:"FILE" help:"Kubeconfig whose context is uploaded and stored encrypted. Default: the control plane's service account."`
 	KubeconfigPath string   `name:"kubeconfig-path" xor:"kubeconfig" placeholder:"PATH" help:"Kubeconfig on every control-plane replica. It may use token files and credential plugins."`
 	Context        string   `name:"context" placeholder:"NAME" help:"Kubeconfig context. Default: the current one."`
@@ -42,7 +47,7 @@ func (cmd *sourceAddKubernetesCmd) Run(c *invocation, cl *client) (err error) {
 			return err
 		}
 	}
-	return c.addSource(cl, cmd.Name, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Kubernetes{Kubernetes: spec}})
+	return c.addSource(cl, cmd.sourceAddArgs, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Kubernetes{Kubernetes: spec}})
 }
 
 // awsFlags select an AWS region and account.
@@ -71,31 +76,32 @@ func (f awsSourceFlags) interval() *durationpb.Duration {
 }
 
 type sourceAddECSCmd struct {
-	sourceNameArg
+	sourceAddArgs
 	Cluster string `name:"cluster" placeholder:"NAME" help:"Name or ARN of the ECS cluster."`
 	awsSourceFlags
 }
 
 func (cmd *sourceAddECSCmd) Run(c *invocation, cl *client) error {
 	spec := &fairleadv1.ECSSource{Aws: cmd.access(), Cluster: cmd.Cluster, QueueUrl: cmd.QueueURL, Interval: cmd.interval()}
-	return c.addSource(cl, cmd.Name, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Ecs{Ecs: spec}})
+	return c.addSource(cl, cmd.sourceAddArgs, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Ecs{Ecs: spec}})
 }
 
 type sourceAddAutoScalingCmd struct {
-	sourceNameArg
+	sourceAddArgs
 	Groups []string `name:"group" sep:"none" placeholder:"NAME" help:"Auto Scaling group to consider. May be repeated. Default: all."`
 	awsSourceFlags
 }
 
 func (cmd *sourceAddAutoScalingCmd) Run(c *invocation, cl *client) error {
 	spec := &fairleadv1.AutoScalingSource{Aws: cmd.access(), Groups: cmd.Groups, QueueUrl: cmd.QueueURL, Interval: cmd.interval()}
-	return c.addSource(cl, cmd.Name, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Autoscaling{Autoscaling: spec}})
+	return c.addSource(cl, cmd.sourceAddArgs, &fairleadv1.SourceSpec{Type: &fairleadv1.SourceSpec_Autoscaling{Autoscaling: spec}})
 }
 
 // addSource stores a source, and then prints its state. It exits with ExitFailed if the source cannot
 // be read.
-func (inv *invocation) addSource(cl *client, name string, spec *fairleadv1.SourceSpec) error {
-	resp, err := cl.SetSource(inv.ctx, connect.NewRequest(&fairleadv1.SetSourceRequest{Name: name, Spec: spec}))
+func (inv *invocation) addSource(cl *client, args sourceAddArgs, spec *fairleadv1.SourceSpec) error {
+	name := args.Name
+	resp, err := cl.SetSource(inv.ctx, connect.NewRequest(&fairleadv1.SetSourceRequest{Name: name, Spec: spec, Force: args.Force}))
 	if err != nil {
 		return apiError(err)
 	}

@@ -1632,7 +1632,11 @@ type HealthCheck struct {
 	// One of tcp, http and grpc.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The HTTP path or gRPC service name.
-	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// Makes the probe use TLS. The certificate is not verified.
+	Tls bool `protobuf:"varint,3,opt,name=tls,proto3" json:"tls,omitempty"`
+	// The HTTP host name, gRPC authority and TLS server name to send.
+	Host          string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1677,6 +1681,20 @@ func (x *HealthCheck) GetKind() string {
 func (x *HealthCheck) GetPath() string {
 	if x != nil {
 		return x.Path
+	}
+	return ""
+}
+
+func (x *HealthCheck) GetTls() bool {
+	if x != nil {
+		return x.Tls
+	}
+	return false
+}
+
+func (x *HealthCheck) GetHost() string {
+	if x != nil {
+		return x.Host
 	}
 	return ""
 }
@@ -5916,10 +5934,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10_fail_when_staleB\a\n" +
 	"\x05_rampB\x1e\n" +
 	"\x1c_min_weight_on_probe_failureB\x17\n" +
-	"\x15_min_weight_on_errors\"5\n" +
+	"\x15_min_weight_on_errors\"[\n" +
 	"\vHealthCheck\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"U\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
+	"\x03tls\x18\x03 \x01(\bR\x03tls\x12\x12\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\"U\n" +
 	"\rHealthProfile\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\x12\x12\n" +
 	"\x04self\x18\x02 \x01(\bR\x04self\x12\x1a\n" +

@@ -628,7 +628,9 @@ type SetSourceRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Spec  *SourceSpec            `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Validates the request and reports the change without storing it.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Allows an update whose settings cannot list the source's current instances.
+	Force         bool `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -680,6 +682,13 @@ func (x *SetSourceRequest) GetSpec() *SourceSpec {
 func (x *SetSourceRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *SetSourceRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -1066,11 +1075,12 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\asources\x18\x02 \x03(\tR\asources\"/\n" +
 	"\x13ExternalServiceSpec\x12\x18\n" +
-	"\asources\x18\x01 \x03(\tR\asources\"l\n" +
+	"\asources\x18\x01 \x03(\tR\asources\"\x82\x01\n" +
 	"\x10SetSourceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x04spec\x18\x02 \x01(\v2\x17.fairlead.v1.SourceSpecR\x04spec\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"+\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"+\n" +
 	"\x11SetSourceResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\tR\x06result\"?\n" +
 	"\x13DeleteSourceRequest\x12\x12\n" +

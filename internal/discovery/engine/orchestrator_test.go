@@ -233,6 +233,26 @@ func TestOrchestrator(t *testing.T) {
 			f.expect(settle, "s1")
 			f.expectProblems("a:NameCollision")
 		},
+		"UpdateMustListTheCurrentInstances": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			update := func(down bool, podNames string, force bool) error {
+				f.clusters["0b"].set(down, pods(podNames))
+				spec := &pb.SourceSpec{Type: &pb.SourceSpec_Ecs{Ecs: &pb.ECSSource{Cluster: "0b", QueueUrl: podNames}}}
+				_, err := f.manager.SetSource(t.Context(), "a", spec, orchestrator.WriteOptions{Force: force})
+				return err
+			}
+			for _, err := range []error{update(true, all, false), update(false, "", false), update(false, "b1", false)} {
+				if !errors.Is(err, errcode.Invalid) {
+					t.Errorf("SetSource = %v, want a refusal", err)
+				}
+			}
+			f.expect(settle, all)
+			for _, podNames := range []string{"a1 a2 a3 a5", "b1"} {
+				if err := update(false, podNames, podNames == "b1"); err != nil {
+					t.Fatal(err)
+				}
+				f.expect(settle, podNames)
+			}
+		},
 		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx
 			tx.Put(KindPolicy, "web", 0, policy.DefaultPolicy())

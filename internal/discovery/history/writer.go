@@ -5,6 +5,7 @@ package history
 import (
 	"context"
 	"encoding/json"
+	"hash/maphash"
 	"log/slog"
 	"maps"
 	"slices"
@@ -34,6 +35,8 @@ const (
 	FinalWriteTimeout  = time.Second // for the last flush when leadership ends
 )
 
+var hashSeed = maphash.MakeSeed()
+
 // Writer stores verdict changes (records), instances and other documents in the background. Records
 // are stored in order. It is safe for concurrent use.
 type Writer struct {
@@ -48,7 +51,7 @@ type Writer struct {
 	pendingDocs       []store.Write                    // other documents waiting to be stored
 	docsInFlight      int                              // how many of pendingDocs are being committed
 	needsCommit       bool                             // instances or documents were added since a commit was last requested
-	instances         map[string]registry.Instance     // latest stored or staged value, by instance ID
+	instances         map[string]uint64                // hash of the latest stored or staged value, by instance ID
 	recordsInFlight   int                              // how many of pendingRecords are being committed
 	written           chan struct{}                    // closed when nothing is pending
 	wake              chan struct{}                    // capacity 1
@@ -84,7 +87,7 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	r := &Writer{
 		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
 		storedRecords: map[string][]recordRef{}, lastChanges: map[string]map[string]lastChange{}, pendingInstances: map[string]instanceWrite{},
-		instances: map[string]registry.Instance{},
+		instances: map[string]uint64{},
 	}
 	close(r.written)
 	return r
@@ -233,6 +236,9 @@ func (wr *Writer) finishBatch(committed bool) (morePending bool) {
 				delete(wr.pendingInstances, id)
 			}
 		}
+		if len(wr.pendingInstances) == 0 { // a map keeps the size that it had during a burst
+			wr.pendingInstances = map[string]instanceWrite{}
+		}
 	}
 	wr.recordsInFlight, wr.docsInFlight = 0, 0
 	left := len(wr.pendingRecords) + len(wr.pendingInstances) + len(wr.pendingDocs)
@@ -298,10 +304,11 @@ func (wr *Writer) StageInstance(x registry.Instance) {
 	x = withoutTransientFields(x)
 	wr.mu.Lock()
 	defer wr.mu.Unlock()
-	if old, known := wr.instances[x.ID]; known && old == x {
+	sum := maphash.Comparable(hashSeed, x)
+	if old, known := wr.instances[x.ID]; known && old == sum {
 		return
 	}
-	wr.instances[x.ID], wr.pendingInstances[x.ID], wr.needsCommit = x, instanceWrite{instance: x}, true
+	wr.instances[x.ID], wr.pendingInstances[x.ID], wr.needsCommit = sum, instanceWrite{instance: x}, true
 }
 
 // StageDelete adds the deletion of an instance to the next batch.
@@ -422,13 +429,14 @@ func (wr *Writer) Load(transitions, instances []store.Document) (map[string]Reco
 		}
 	}
 	clear(wr.instances)
+	loaded := make(map[string]registry.Instance, len(instances))
 	for _, d := range instances {
 		var x registry.Instance
 		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.NumericID == 0 {
 			wr.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}
-		wr.instances[x.ID] = x
+		loaded[x.ID], wr.instances[x.ID] = x, maphash.Comparable(hashSeed, x)
 	}
-	return last, maps.Clone(wr.instances)
+	return last, loaded
 }

@@ -63,6 +63,7 @@ func Classify(action string, err error) error {
 	if e, ok := errors.AsType[smithy.APIError](err); ok {
 		code = e.ErrorCode()
 	}
+	_, undecodable := errors.AsType[*smithy.DeserializationError](err)
 	has := func(s string) bool { return strings.Contains(code, s) }
 	reason, remedy := remote.Describe(nil)
 	switch _, throttled := retry.DefaultThrottleErrorCodes[code]; {
@@ -76,6 +77,8 @@ func Classify(action string, err error) error {
 		reason, remedy = remote.PermissionDenied, "allow "+action+" in the control plane's IAM policy"
 	case has("NotFound"), has("NoSuch"), has("DoesNotExist"), has("NonExistent"):
 		reason, remedy = remote.NotFound, "check the resource's name, region and account"
+	case undecodable:
+		reason, remedy = remote.Misconfigured, "check that the endpoint serves this AWS API; its response could not be decoded"
 	case has("Invalid"), has("Validation"):
 		reason, remedy = remote.Misconfigured, "correct the configuration"
 	}

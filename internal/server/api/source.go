@@ -19,7 +19,7 @@ type sourceAPI struct{ sources *orchestrator.Manager }
 
 func (a *sourceAPI) SetSource(ctx context.Context, req *connect.Request[fairleadv1.SetSourceRequest]) (*connect.Response[fairleadv1.SetSourceResponse], error) {
 	m := req.Msg
-	result, err := a.sources.SetSource(ctx, m.GetName(), m.GetSpec(), orchestrator.WriteOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun()})
+	result, err := a.sources.SetSource(ctx, m.GetName(), m.GetSpec(), orchestrator.WriteOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun(), Force: m.GetForce()})
 	return respond(&fairleadv1.SetSourceResponse{Result: string(result)}, err)
 }
 

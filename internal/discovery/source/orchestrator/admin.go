@@ -28,9 +28,11 @@ const (
 type WriteOptions struct {
 	By     string // the operator
 	DryRun bool   // validate and return the result, but store nothing
+	Force  bool   // update a source even if that loses its instances
 }
 
-// SetSource creates or updates a source. It does not contact the orchestrator.
+// SetSource creates or updates a source. A source that has instances is first listed with the new
+// settings, unless opts.Force is set.
 func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpec, opts WriteOptions) (Result, error) {
 	if !naming.IsDNSLabel(name) {
 		return "", errcode.New(errcode.Invalid, "use at most 63 lower-case letters, digits and hyphens", "invalid source name %q", name)
@@ -38,7 +40,8 @@ func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpe
 	if TypeOf(spec) == "" {
 		return "", errcode.New(errcode.Invalid, "set one of kubernetes, ecs and autoscaling", "source %s has no type", name)
 	}
-	if _, err := m.cfg.NewProvider(spec, m.cfg.Log); err != nil {
+	provider, err := m.cfg.NewProvider(spec, m.cfg.Log)
+	if err != nil {
 		return "", errcode.Wrap(errcode.Invalid, describeSetupError(err).Remedy, err)
 	}
 	old, version, found, err := records.Get[sourceRecord](ctx, m.cfg.Store, kindSource, name)
@@ -56,6 +59,15 @@ func (m *Manager) SetSource(ctx context.Context, name string, spec *pb.SourceSpe
 		case TypeOf(oldSpec) != TypeOf(spec):
 			return "", errcode.New(errcode.Invalid, "choose another name, or first run: fairlead source remove "+name,
 				"source %s already exists with type %s", name, TypeOf(oldSpec))
+		}
+	}
+	if found && !opts.Force {
+		t, err := m.leading()
+		if err == nil {
+			err = t.checkUpdate(ctx, name, provider)
+		}
+		if err != nil {
+			return "", err
 		}
 	}
 	if opts.DryRun {

@@ -43,9 +43,11 @@ type selfReport struct {
 // idEncoding is the alphabet of ULIDs, so that all instance IDs look alike.
 var idEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ").WithPadding(base32.NoPadding)
 
-// id returns an instance's ID, which is the same under every leader.
-func (sc *scope) id(i Instance) string {
-	sum := sha256.Sum256([]byte(sc.listing.Scope + "/" + i.Key))
+func (sc *scope) id(i Instance) string { return instanceID(sc.listing.Scope, i) }
+
+// instanceID returns an instance's ID, which is the same under every leader.
+func instanceID(scope string, i Instance) string {
+	sum := sha256.Sum256([]byte(scope + "/" + i.Key))
 	return idEncoding.EncodeToString(sum[:16])
 }
 

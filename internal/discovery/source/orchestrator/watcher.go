@@ -198,10 +198,13 @@ func (r *reporter) setProblem(subject string, err error) {
 	r.watcher.problems[subject] = p
 }
 
-func (r *reporter) Registered() map[string][]Instance {
+func (r *reporter) Registered() map[string][]Instance { return r.term.registered(r.watcher.name) }
+
+// registered returns the names and addresses of a source's registered instances, by service.
+func (t *term) registered(name string) map[string][]Instance {
 	byService := map[string][]Instance{}
-	for _, x := range r.term.sink.Instances() {
-		if SourceOf(x) == r.watcher.name {
+	for _, x := range t.sink.Instances() {
+		if SourceOf(x) == name {
 			byService[x.Service] = append(byService[x.Service], Instance{Name: x.Name, Address: x.Address})
 		}
 	}
