@@ -146,6 +146,7 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	}
 
 	t.Log("rolling replacement")
+	c.must("contract", "set", "web", "-f", c.writeTemp("contract.yaml", "check: {kind: http, path: /, tls: false, host: web.example.com}"))
 	for i, old := range slices.Collect(maps.Keys(pods)) {
 		replace(old, "v2", i)
 	}

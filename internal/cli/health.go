@@ -58,6 +58,9 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
 		return i.GetVerdict() + " (host unreachable)"
 	}
+	if i.GetTerminating() && i.GetSource() != "" {
+		return i.GetVerdict() + " (terminating)"
+	}
 	return i.GetVerdict()
 }
 

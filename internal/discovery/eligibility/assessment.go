@@ -194,6 +194,9 @@ func (s *State) nextEvaluationTick(c *Params, nowTick int64) int64 {
 	if s.lastSampleAt() < c.LeaderSince {
 		at(c.LeaderSince + stale)
 	}
+	if s.Rule == Starting && s.HealthySince != 0 {
+		at(s.HealthySince + firstProbeWait)
+	}
 	if s.Verdict == Ineligible {
 		if s.HealthySince != 0 {
 			at(s.HealthySince + int64(c.RecoveryPeriod))

@@ -74,6 +74,9 @@ type Contract struct {
 	// not stored with the contract. Nil selects the default steps.
 	Steps        []Permille   `json:"-"`
 	Dependencies []Dependency `json:"dependencies,omitempty"`
+	// Orchestrated is true if an orchestrator replaces the instances without waiting for their verdicts.
+	// It comes from the service's source and is not stored with the contract.
+	Orchestrated bool `json:"-"`
 }
 
 // DefaultContract returns the health check settings for services that do not declare their own.

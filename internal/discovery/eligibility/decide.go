@@ -1,5 +1,7 @@
 package eligibility
 
+import "cmp"
+
 // Params holds a service's health thresholds and the other inputs that all its instances share.
 type Params struct {
 	Contract
@@ -136,6 +138,7 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 	rule, eject := s.ejectionRule(c, a, nowTick)
 	switch {
 	case eject && s.Rule == Starting:
+		s.HealthySince = 0
 		return Unknown, Starting, 0 // never in rotation, so there is nothing to eject
 	case eject && !s.quarantined(nowTick):
 		s.HealthySince = 0
@@ -176,9 +179,17 @@ func (s *State) ejectionRule(c *Params, a *assessment, nowTick int64) (Rule, boo
 	return 0, false
 }
 
+// firstProbeWait is how many seconds an orchestrator's ready instance waits for its first probe result.
+// The instance that it replaces is already terminating.
+const firstProbeWait = 3
+
 // decideStarting returns the verdict, rule and weight of an instance that has never been ready.
 func (s *State) decideStarting(c *Params, a *assessment, nowTick int64) (Verdict, Rule, Permille) {
 	waited := nowTick-s.RegisteredAt > int64(c.StaleAfter)
+	if c.Orchestrated && !a.selfStale {
+		s.HealthySince = cmp.Or(s.HealthySince, nowTick)
+		waited = nowTick-s.HealthySince >= firstProbeWait
+	}
 	switch {
 	case c.Profile.Probe && !a.probesStale && a.lastProbesPassed(s):
 	case c.Profile.Probe && a.probesStale && s.Probes.At == 0 && waited && !a.selfStale: // never probed: rely on the self-report

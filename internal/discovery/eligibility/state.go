@@ -23,7 +23,7 @@ type State struct {
 	Self     SelfReportState
 	Outcomes OutcomeState
 
-	HealthySince  int64 // start of the recovery period, or 0
+	HealthySince  int64 // start of the recovery period or of the wait for the first probe, or 0
 	HalfOpenSince int64 // start of the recovery test with limited traffic (half-open), or 0
 	StepSince     int64 // start of the current slow start step
 

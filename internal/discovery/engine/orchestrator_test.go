@@ -253,6 +253,30 @@ func TestOrchestrator(t *testing.T) {
 				f.expect(settle, podNames)
 			}
 		},
+		"LastPodsStayUntilAReplacementServes": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.event(pods("a1- a2- a3 a4 b1!"))
+			f.expect(instant, "a3 a4")
+			a.event(pods("a2- a3- a4- b1!"))
+			f.expect(time.Minute, "a3 a4")
+			a.event(pods("a2- a4- b1!"))
+			f.expect(instant, "a4")
+			a.event(pods("a2- a4- b1"))
+			f.expect(settle, "b1")
+			a.event(pods("b1-")) // scaled to zero
+			f.expect(instant, "")
+		},
+		"ReadyPodWaitsBrieflyForASilentProber": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			stream, err := f.leader.ConnectProber("silent", "")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer stream.Close()
+			a.event(pods(all + " b1!"))
+			f.expect(time.Minute, all)
+			a.event(pods(all + " b1"))
+			f.expect(2*time.Second, all)
+			f.expect(settle, all+" b1")
+		},
 		"PolicySurvivesScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx
 			tx.Put(KindPolicy, "web", 0, policy.DefaultPolicy())

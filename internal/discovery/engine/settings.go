@@ -18,6 +18,7 @@ type settings struct {
 	sequence  uint64 // store sequence at which the settings were read
 
 	outcomesOnly func(service string) bool // whether request results are the only health signal
+	orchestrated func(service string) bool // whether another system starts and stops the instances
 	canProbe     func() bool               // whether any prober is registered
 }
 
@@ -112,6 +113,7 @@ func (s *settings) effectiveContract(service string) eligibility.Contract {
 // disables probes if no prober is registered and self-reports can replace them.
 func (s *settings) adjustContract(service string, c eligibility.Contract) eligibility.Contract {
 	c = s.withSupportedSignals(service, c)
+	c.Orchestrated = s.orchestrated(service)
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil
 	}

@@ -208,13 +208,14 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	ls.eval.ProberName = ls.probes.ProberName
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
 	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
+	ls.settings.orchestrated = ls.inventory.Orchestrated
 	ls.guards = &fractionGuardTracker{
 		eval: ls.eval, policy: ls.settings.policy, records: ls.records, now: ls.engine.cfg.Now, log: ls.log,
 		services: map[string]serviceGuards{},
 	}
 	for _, row := range rows {
-		ls.applySettings(row.Service)
 		row = ls.inventory.Restore(row, last)
+		ls.applySettings(row.Service)
 		ls.trackInstance(row)
 		ls.records.StageInstance(row)
 	}

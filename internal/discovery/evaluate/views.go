@@ -33,6 +33,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		return PublishResult{}
 	}
 	out := PublishResult{Result: s.assemble()}
+	s.keepLastEndpoints(&out.Result)
 	target := &out.Result.View
 	target.Empty = target.Empty || (s.removalConfirmed || s.awaitingReplacements) && len(target.Endpoints) == 0
 	if s.substituteActivators(&out.Result) {

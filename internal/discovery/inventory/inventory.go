@@ -308,6 +308,13 @@ func (inv *Inventory) OutcomesOnly(service string) bool {
 	})
 }
 
+// Orchestrated reports whether a service's instances come from an orchestrator.
+func (inv *Inventory) Orchestrated(service string) bool {
+	return slices.ContainsFunc(inv.sinks, func(s *sourceSink) bool {
+		return s.traits.Orchestrated() && inv.reg.AnyFromSource(service, s.name)
+	})
+}
+
 // TakeExternalRevisions returns the sorted revisions of the services that Fairlead does not deploy. It
 // covers only services whose instances have changed since the last call.
 func (inv *Inventory) TakeExternalRevisions() map[string][]string {

@@ -118,6 +118,11 @@ func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 // Scopes iterates over the distinct Scope values, such as host names, of a source's instances.
 func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.byScope[source]) }
 
+// AnyFromSource reports whether a service has an instance from the source.
+func (r *Registry) AnyFromSource(service string, source Source) bool {
+	return len(r.bySource[source][service]) > 0
+}
+
 // AllFromSource reports whether a service has instances and all of them come from the source.
 func (r *Registry) AllFromSource(service string, source Source) bool {
 	n := len(r.bySource[source][service])

@@ -90,7 +90,7 @@ func (sc *scope) set(next Service, declared bool) {
 		if now == nil && (old.Terminating || accounted[old.Workload]) {
 			sc.exited[sc.id(old)] = time.Now()
 		}
-		sc.urgent = sc.urgent || !old.Terminating && (now == nil || now.Terminating)
+		sc.urgent = sc.urgent || now == nil || now.Terminating && !old.Terminating
 	}
 	sc.instances, sc.dirty = next.Instances, true
 }
