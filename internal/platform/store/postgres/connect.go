@@ -28,6 +28,7 @@ type database struct {
 	queries     queries
 	storeCtx    context.Context // canceled when the store is closed
 	incarnation string          // the store's unique ID; empty until the schema has been read
+	pooled      bool            // connections go through a pooler; set by Open
 	durability  atomic.Pointer[store.Durability]
 	warned      atomic.Bool // the server sent a warning during the current commit
 }
@@ -98,7 +99,14 @@ func makeDialingRevocable(c *pgconn.Config) (revoke func()) {
 // newPool returns the connection pool for reads, which connects lazily.
 func (db *database) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 	c := db.config.Copy()
-	c.AfterConnect = db.prepareSession
+	c.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+		if db.pooled { // a full pooler accepts the login, and then queues the first query
+			defer time.AfterFunc(db.options.timeouts.connect, func() {
+				db.options.Log.Warn("waiting for a database connection", "store", db.location(), "hint", errPoolFull)
+			}).Stop()
+		}
+		return db.prepareSession(ctx, conn)
+	}
 	return pgxpool.NewWithConfig(ctx, c)
 }
 

@@ -16,6 +16,12 @@ import (
 // loses notifications and session settings, including the one that makes commits durable.
 var ErrTransactionPooling = errors.New("the connection pooler is in transaction or statement mode, which is not supported")
 
+// connectionsPerStore counts the read pool, the writer and the reader of the commit log.
+const connectionsPerStore = readPoolSize + 2
+
+// errPoolFull is a likely cause of a timeout behind a pooler.
+var errPoolFull = fmt.Errorf("the connection pooler may be full: its pool_size must allow %d connections per replica", connectionsPerStore)
+
 // checkPooler returns ErrTransactionPooling unless conn keeps its server session between transactions.
 // It must run first, and uses only the simple protocol, so that it leaves no settings or prepared
 // statements in a session that other applications share.
@@ -29,6 +35,7 @@ func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
 	if string(row[0]) == strconv.FormatUint(uint64(conn.PgConn().PID()), 10) || string(row[1]) == "t" {
 		return nil
 	}
+	db.pooled = true
 	// Comparing process IDs would depend on the pool's size and load. A notification does not: it can
 	// reach an idle client only if that client still has its session.
 	channel := "fairlead_" + strings.ToLower(rand.Text())
@@ -40,7 +47,7 @@ func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
 		err = errors.Join(sender.Exec(ctx, "NOTIFY "+channel).Close(), sender.Close(ctx))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot use a second connection through the pooler, which must allow %d per replica: %w", readPoolSize+2, err)
+		return fmt.Errorf("cannot use a second connection through the pooler, which must allow %d per replica: %w", connectionsPerStore, err)
 	}
 	// The wait has its own limit, so that a slow connection setup cannot cause a false result.
 	wait, cancel := context.WithTimeout(db.storeCtx, db.options.timeouts.notify)

@@ -42,6 +42,8 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 		return store.ErrClosed
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case s.db.pooled && bounded.Err() != nil:
+		return fmt.Errorf("%w: %w; %w", store.ErrUnavailable, err, errPoolFull)
 	}
 	if pgErr, _ := errors.AsType[*pgconn.PgError](err); isUnavailable(err, pgErr) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
