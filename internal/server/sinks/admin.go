@@ -64,6 +64,12 @@ func (m *Manager) Set(ctx context.Context, name string, spec *pb.SinkSpec, o Set
 	default:
 		out.Result = "updated"
 	}
+	for _, other := range t.runners() {
+		if rec.version == 0 && other.name != name && other.destination.Type == destination.Type && other.destination.ID == destination.ID {
+			return out, errcode.New(errcode.Conflict, "update that sink, or first run `fairlead sink remove "+other.name+"`",
+				"sink %s already writes to %s", other.name, destination.ID)
+		}
+	}
 	v := m.cfg.Feed.Latest(spec.GetService())
 	if p, ok := sink.CheckAllowed(name, v); !ok {
 		return out, errcode.New(errcode.Forbidden, p.Remedy, "%s", p.Message)

@@ -141,6 +141,16 @@ func TestManager(t *testing.T) {
 				f.t.Error("an update rewrote the entries")
 			}
 		},
+		"same destination": func(f *fixture) {
+			add(f)
+			if _, err := f.Set(f.t.Context(), "second", spec, SetOptions{}); !errors.Is(err, errcode.Conflict) {
+				f.t.Errorf("Set = %v, want a conflict", err)
+			}
+			if _, err := f.Set(f.t.Context(), "second", specFor("other"), SetOptions{DryRun: true}); err != nil {
+				f.t.Error(err)
+			}
+			f.expect(1, first, second)
+		},
 		"unreachable": func(f *fixture) {
 			f.fail(errDown)
 			f.set(spec, SetOptions{}, "created")

@@ -31,6 +31,7 @@ type Driver struct {
 	ttl          int64 // in seconds
 	owner        sink.Owner
 	operations   sink.Operations
+	inZone       bool // checkZone has succeeded
 
 	// Method values keep the client's other operations out of the binary.
 	list      func(context.Context, *r53.ListResourceRecordSetsInput, ...func(*r53.Options)) (*r53.ListResourceRecordSetsOutput, error)
@@ -51,6 +52,9 @@ func canonical(name string) string { return strings.ToLower(strings.TrimSuffix(n
 
 // Read implements [sink.Driver].
 func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
+	if err := d.checkZone(ctx); err != nil {
+		return s, err
+	}
 	unfinished, err := d.operations.Unfinished(func(id string) (bool, error) { return d.finished(ctx, id) })
 	if err != nil {
 		return s, err
@@ -81,6 +85,23 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 	}
 	maps.Copy(s.Entries, unfinished)
 	return s, nil
+}
+
+// checkZone verifies once that the name is in the zone. A listing starts with the zone's own name, so this
+// needs no other permission.
+func (d *Driver) checkZone(ctx context.Context) error {
+	if d.inZone {
+		return nil
+	}
+	page, err := d.list(ctx, &r53.ListResourceRecordSetsInput{HostedZoneId: &d.zoneID, MaxItems: aws.Int32(1)})
+	if err != nil || len(page.ResourceRecordSets) == 0 {
+		return awsconfig.Classify("route53:ListResourceRecordSets", err)
+	}
+	zone := canonical(aws.ToString(page.ResourceRecordSets[0].Name))
+	if d.inZone = strings.HasSuffix("."+d.name, "."+zone); !d.inZone {
+		return remote.Errorf(remote.Misconfigured, "use a name in that zone, or another zone's ID", "%s is not in the hosted zone %s (%s)", d.name, d.zoneID, zone)
+	}
+	return nil
 }
 
 // listRecords returns the records with the driver's name. A listing starts there and continues to the

@@ -50,4 +50,8 @@ func TestDriver_PropagationAndPages(t *testing.T) {
 	if reason, _ := remote.Describe(err); reason != remote.NameCollision {
 		t.Errorf("with a simple record of the same name: %v", err)
 	}
+	_, err = New(aws.InMemoryConfig(), "Z1", "otherweb.test", time.Second, "test-").Read(t.Context())
+	if reason, _ := remote.Describe(err); reason != remote.Misconfigured {
+		t.Errorf("with a name outside the zone: %v", err)
+	}
 }
