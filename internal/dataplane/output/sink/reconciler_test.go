@@ -281,3 +281,37 @@ func TestPreview(t *testing.T) {
 		}
 	}
 }
+
+func TestPreview_HasEveryAddressThatClientsUse(t *testing.T) {
+	const endpoints = 254
+	for name, tt := range map[string]struct {
+		edit func(i int, e *view.Endpoint)
+		want int
+	}{
+		"slow start":       {func(i int, e *view.Endpoint) { e.Weight = []int{1, 2, 100, view.FullWeight}[i%4] }, endpoints},
+		"uneven zones":     {func(i int, e *view.Endpoint) { e.Zone = []string{"", "a", "b", "c"}[min(i/23, 3)] }, endpoints},
+		"mixed revisions":  {func(i int, e *view.Endpoint) { e.Revision = fmt.Sprint("app:", i%3) }, endpoints},
+		"out of rotation":  {func(i int, e *view.Endpoint) { e.Weight *= min(i/23, 1) }, 231},
+		"degraded zone":    {func(i int, e *view.Endpoint) { e.Zone = []string{"degraded", "a"}[min(i/23, 1)] }, 231},
+		"shared addresses": {func(i int, e *view.Endpoint) { e.Address = fmt.Sprintf("10.0.0.%d:80", i%231) }, 231},
+	} {
+		var addresses []string
+		for i := range endpoints {
+			addresses = append(addresses, fmt.Sprintf("10.0.0.%d:80", i))
+		}
+		v := sinktest.View(addresses...)
+		v.Zones = []view.ZoneStatus{{Zone: "degraded", DegradedConfidence: true, Counted: 23}, {Zone: "a", Counted: 231}}
+		for i := range v.Endpoints {
+			tt.edit(i, &v.Endpoints[i])
+		}
+		changes, problems := sink.Preview(v, sink.Snapshot{Traits: sink.Traits{MaxWeight: 256}})
+		if len(changes) != tt.want || len(problems) > 0 {
+			t.Errorf("%s: %d entries and the problems %v, want %d entries", name, len(changes), problems, tt.want)
+		}
+		for _, c := range changes {
+			if c.Weight < 1 {
+				t.Errorf("%s: %s has no weight", name, c.Address)
+			}
+		}
+	}
+}
