@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/awspoll"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/remote"
 )
 
 // progressRetention is how long the progress of a task is kept after the task was last seen. It
@@ -79,6 +80,10 @@ func (t *tracker) List(ctx context.Context) error {
 	tasks, missing, err := t.client.describeTasks(ctx, slices.Concat(listed, known))
 	if err != nil {
 		return err
+	}
+	if len(listed) > 0 && len(tasks) == 0 { // a new leader would otherwise report an empty cluster
+		return remote.Errorf(remote.Unreachable, "if this lasts, compare `aws ecs list-tasks` with `aws ecs describe-tasks` for the cluster",
+			"ecs:DescribeTasks reports all %d listed tasks as missing", len(listed))
 	}
 	t.client.pruneCaches()
 

@@ -307,3 +307,18 @@ func TestECS_ListingReplacesLostEvents(t *testing.T) {
 		}
 	})
 }
+
+func TestECS_AllTasksMissingIsAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakeECS()
+		f.set(1, "")
+		r := f.run(t)
+		r.Expect("web 10.0.0.1:80")
+		f.failTask("1", "MISSING")
+		time.Sleep(settle)
+		r.Expect("web 10.0.0.1:80", "problem Unreachable")
+		f.failTask("1", "")
+		time.Sleep(settle)
+		r.Expect("web 10.0.0.1:80")
+	})
+}
