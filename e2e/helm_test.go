@@ -32,13 +32,22 @@ const (
 )
 
 func TestHelm_ChecksValues(t *testing.T) {
+	caFile := filepath.Join(t.TempDir(), "ca.crt")
+	cert, _ := tlstest.PEM(t, time.Hour, "ca")
+	if err := os.WriteFile(caFile, cert, 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, c := range []struct{ command, flags, wantError string }{
 		{"lint", chartRequired + " --strict", ""},
 		{"template", "", "'/database': missing property 'secretName'"},
 		{"template", chartRequired + ",bucket.url=/data", "/bucket/url"},
 		{"template", chartRequired + ",control.replica=1", "'replica' not allowed"},
 		{"template", chartRequired + ",keys.existingSecret=keys", "set keys.caCertificate"},
-		{"template", chartRequired + ",keys.existingSecret=keys,keys.caCertificate=PEM", ""},
+		{"template", chartRequired + ",keys.existingSecret=keys,keys.caCertificate=junk", "only PEM certificates"},
+		{"template", chartRequired + ",keys.existingSecret=keys --set-file=keys.caCertificate=" + caFile, ""},
+		{"template", chartRequired + ",podSecurityContext.fsGroup=1", "remove podSecurityContext.fsGroup"},
+		{"template", chartRequired + " --name-template=1a", "not a valid Service name"},
+		{"template", chartRequired + " --name-template=a.b", "not a valid Service name"},
 		{"template", chartRequired + ",relay.enabled=false,gateway.enabled=false,agent.enabled=false,prober.enabled=false", ""},
 	} {
 		out, err := exec.Command("helm", append([]string{c.command, chartDir}, strings.Fields(c.flags)...)...).CombinedOutput()

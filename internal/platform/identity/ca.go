@@ -145,7 +145,7 @@ func (ca *CA) parseKey(keyPath string, content []byte) (err error) {
 }
 
 func (ca *CA) loadCert(path string) error {
-	content, err := credential.ReadPrivate(path)
+	content, err := os.ReadFile(path) // the certificate is public
 	if fsutil.IgnoreNotExist(err) != nil {
 		return err
 	}

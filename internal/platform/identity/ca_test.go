@@ -132,6 +132,10 @@ func TestOpenCA_FilesArePrivate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "ca")
 	must[*CA](t)(openClose(t, dir, CAOptions{}))
 	checkPrivate(t, dir)
+	if err := os.Chmod(filepath.Join(dir, fileCACert), 0o644); err != nil { // as openssl creates it
+		t.Fatal(err)
+	}
+	must[*CA](t)(openClose(t, dir, CAOptions{}))
 	if err := os.Chmod(filepath.Join(dir, fileCAKey), 0o640); err != nil {
 		t.Fatal(err)
 	}

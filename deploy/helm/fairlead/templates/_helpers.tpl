@@ -2,6 +2,7 @@
 {{- define "fairlead.name" -}}
 {{- $name := contains "fairlead" .Release.Name | ternary .Release.Name (printf "%s-fairlead" .Release.Name) -}}
 {{- if gt (len $name) 40 }}{{ fail (printf "the name %s is longer than 40 characters: choose a shorter release name" $name) }}{{ end -}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]*$" $name) }}{{ fail (printf "%s is not a valid Service name: choose a release name that starts with a letter and has no dots" $name) }}{{ end -}}
 {{- $name -}}
 {{- end -}}
 
@@ -50,6 +51,7 @@ annotations:
 {{- $ := first . -}}
 {{- $component := last . -}}
 {{- $values := get $.Values $component -}}
+{{- if hasKey $.Values.podSecurityContext "fsGroup" }}{{ fail "remove podSecurityContext.fsGroup: it makes private keys accessible to the group, and Fairlead refuses such keys" }}{{ end -}}
 serviceAccountName: {{ include "fairlead.name" $ }}-{{ $component }}
 automountServiceAccountToken: {{ eq $component "control" }}
 enableServiceLinks: false

@@ -21,6 +21,9 @@ data: {{ toJson $keys }}
 {{- if not $certificate }}
 {{- fail (printf "cannot read ca.crt from the Secret %s in namespace %s: create the Secret, or set keys.caCertificate" $name .Release.Namespace) }}
 {{- end }}
+{{- if not (regexMatch `^(-----BEGIN CERTIFICATE-----\s+[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----\s*)+$` (trim $certificate)) }}
+{{- fail "the CA certificate must contain only PEM certificates: use --set-file keys.caCertificate=ca.crt, or correct ca.crt in the Secret" }}
+{{- end }}
 # A node can read all of a Secret that one of its pods mounts, so the other components mount this copy.
 apiVersion: v1
 kind: ConfigMap
