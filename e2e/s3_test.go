@@ -224,6 +224,8 @@ func (c *s3Cluster) checkBadConfiguration() {
 		"create the bucket":                 {"--bucket", c.s3.URL("missing")},
 		"enable versioning and Object Lock": {"--bucket", c.s3.CreateBucket(c.t, "plain", false), "--history-lock", "compliance"},
 		"set --bucket to an S3 bucket":      {"--bucket", c.t.TempDir(), "--history-lock", "governance"},
+		"set --bucket to s3://prod":         {"--bucket", c.s3.CreateBucket(c.t, "other", false)},
+		"its own bucket or prefix":          {"--store", "", "--ca-dir", c.t.TempDir()},
 		"set pool_mode=session":             {"--store", c.postgres.StartPgBouncer(c.t, "pool_mode=transaction")},
 	} {
 		p := c.startCommand(c.controlCommand(c.t.TempDir(), porttest.Free(c.t), porttest.Free(c.t), args...))

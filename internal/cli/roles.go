@@ -112,7 +112,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }
@@ -145,7 +145,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return wrapUnavailable(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), CADir: cmd.CADir, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"errors"
 	"path/filepath"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/s3"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/server/bucketclaim"
 )
 
 // bucketCheckTimeout limits how long an S3 outage delays startup.
@@ -50,6 +52,30 @@ func (c *controlRole) openS3Bucket(ctx context.Context) error {
 		}
 		return nil
 	})
+	return nil
+}
+
+// claimBucket refuses a bucket that is not this cluster's. During an S3 outage, part of the check is left
+// to the bucket's first use.
+func (c *controlRole) claimBucket(ctx context.Context) error {
+	cfg := bucketclaim.Config{Store: c.store, CAFingerprint: c.ca.Fingerprint(), Region: c.opts.Region, Replace: c.opts.ReplaceBucket}
+	b, inS3 := c.bucket.(*s3.Bucket)
+	if !inS3 {
+		return bucketclaim.CheckLocation(ctx, cfg)
+	}
+	cfg.Location = b.Location().String()
+	guarded := bucketclaim.Guard(b, cfg)
+	c.bucket = guarded
+	if err := bucketclaim.CheckLocation(ctx, cfg); err != nil || b.Health() != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, bucketCheckTimeout)
+	defer cancel()
+	if err := guarded.Claim(ctx); errors.Is(err, errcode.Invalid) {
+		return err
+	} else if err != nil {
+		c.p.log.Warn("cannot verify that the bucket belongs to this cluster; will retry before using it", "error", err)
+	}
 	return nil
 }
 

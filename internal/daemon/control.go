@@ -112,6 +112,9 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
+	if err := c.claimBucket(ctx); err != nil {
+		return err
+	}
 	if err := c.openIdentity(apiAddr); err != nil {
 		return err
 	}

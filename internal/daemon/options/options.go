@@ -47,6 +47,8 @@ type ControlPlane struct {
 	Store  string // PostgreSQL URL; empty selects SQLite
 	CADir  string // empty selects a subdirectory of the data directory
 	Bucket string // a directory or an s3:// URL; empty selects a subdirectory of the data directory
+	// ReplaceBucket allows Bucket to differ from the recorded one, or to be another cluster's.
+	ReplaceBucket bool
 	// HistoryLock is the S3 Object Lock mode: auto (the default), off, governance or compliance.
 	HistoryLock string
 	Retention   Retention

@@ -104,6 +104,9 @@ func New(ctx context.Context, at Location, lock LockMode) (*Bucket, error) {
 	}}, nil
 }
 
+// Location returns where the bucket is.
+func (b *Bucket) Location() Location { return b.at }
+
 func (b *Bucket) key(name string) *string { return aws.String(b.at.Prefix + name) }
 
 func isRetained(name string) bool {
