@@ -17,7 +17,6 @@ import (
 // An agent that starts during a control-plane outage can still get views from a relay and report
 // outcomes to it.
 func TestAgent_UsesRelayDuringOutage(t *testing.T) {
-	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
 	data := tempDataDir(t)

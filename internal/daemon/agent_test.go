@@ -55,7 +55,6 @@ func expiredIdentity(t *testing.T, data, name string) string {
 }
 
 func TestExpiredIdentity_CanOnlyRenew(t *testing.T) {
-	t.Parallel()
 	data, state := tempDataDir(t), t.TempDir()
 	if err := os.MkdirAll(data, 0o700); err != nil {
 		t.Fatal(err)

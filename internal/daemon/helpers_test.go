@@ -73,7 +73,7 @@ func run(t *testing.T, start func(context.Context, options.Process) error, data 
 func (r *role) waitFor(pattern string) []string {
 	r.t.Helper()
 	re := regexp.MustCompile(pattern)
-	deadline := time.After(20 * time.Second)
+	deadline := time.After(time.Minute)
 	for {
 		r.out.mu.Lock()
 		found, wake := re.FindStringSubmatch(r.out.text.String()), r.out.wake
@@ -107,7 +107,7 @@ func (r *role) wait() error {
 	select {
 	case <-r.done:
 		return r.err
-	case <-time.After(20 * time.Second):
+	case <-time.After(time.Minute):
 		r.t.Fatalf("timed out waiting for the role to exit:\n%s", r.out)
 		return nil
 	}

@@ -14,7 +14,6 @@ import (
 )
 
 func TestRelay_CertificateNamesAdvertisedHost(t *testing.T) {
-	t.Parallel()
 	data, relayData := tempDataDir(t), tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	joining := options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}

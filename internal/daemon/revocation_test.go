@@ -16,7 +16,6 @@ import (
 )
 
 func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
-	t.Parallel()
 	c := newAuthzCluster(t)
 	c.startEdge()
 	// This deploy stays in progress because no host runs it.
@@ -112,7 +111,6 @@ func TestRevoke_OperatorIsNotLockedOut(t *testing.T) {
 }
 
 func TestRevoke_SurvivesRestore(t *testing.T) {
-	t.Parallel()
 	c := newAuthzCluster(t)
 	c.startEdge()
 	stopRoles(t, c.control)
@@ -148,7 +146,6 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 }
 
 func TestJoin_UnboundTokenCannotTakeNameInUse(t *testing.T) {
-	t.Parallel()
 	c := newAuthzCluster(t)
 	for _, role := range []string{"host", "gateway", "prober", "relay", "agent", "caller"} {
 		var wg sync.WaitGroup

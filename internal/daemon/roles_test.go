@@ -119,7 +119,6 @@ func TestJoin_RejectsInvalidTokens(t *testing.T) {
 }
 
 func TestGateway_RejoinsAfterCAChange(t *testing.T) {
-	t.Parallel()
 	data, gatewayData := tempDataDir(t), tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	if err := os.MkdirAll(gatewayData, 0o700); err != nil {

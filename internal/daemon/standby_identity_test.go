@@ -15,7 +15,6 @@ import (
 )
 
 func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
-	t.Parallel()
 	opts := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t)}
 	c := &authzCluster{t: t, data: tempDataDir(t), address: map[string]string{}}
 	c.address["leader"] = run(t, controlRunner(opts), tempDataDir(t)).waitFor(controlLine)[1]

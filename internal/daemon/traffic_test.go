@@ -15,7 +15,6 @@ import (
 )
 
 func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {
-	t.Parallel()
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {

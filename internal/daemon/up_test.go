@@ -52,7 +52,6 @@ func TestUp_ServesAllRoles(t *testing.T) {
 }
 
 func TestUp_RestartReusesIdentities(t *testing.T) {
-	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -71,7 +70,6 @@ func TestUp_RestartReusesIdentities(t *testing.T) {
 }
 
 func TestUp_ReplacesCorruptIdentities(t *testing.T) {
-	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -154,7 +152,6 @@ func TestUp_RejectsNewerDataFormat(t *testing.T) {
 }
 
 func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
-	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -172,7 +169,6 @@ func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
 }
 
 func TestUp_SupportsLongSocketPath(t *testing.T) {
-	t.Parallel()
 	data := filepath.Join(tempDataDir(t), strings.Repeat("deep/", 30))
 	r := run(t, upRunner(nil), data)
 	r.waitFor("fairlead is up")
