@@ -112,7 +112,13 @@ func TestKubernetes_AdoptsAService(t *testing.T) {
 	awaitProblem("NameCollision")
 	k.Kubectl("annotate", "--overwrite", "service", "payments", "fairlead.dev/service=Not_Valid")
 	awaitProblem("Misconfigured")
-	w.run("source", "add", "kubernetes", "prod-1", "--kubeconfig", k.KubeconfigForToken("wrong"))
+	wrongToken := k.KubeconfigForToken("wrong")
+	for _, flags := range [][]string{{"--kubeconfig", wrongToken}, {"--kubeconfig", kubeconfig, "--namespace", "typo"}} {
+		if r := w.run(append([]string{"source", "add", "kubernetes", "prod-1"}, flags...)...); r.code != 2 {
+			t.Errorf("source add %v: exit code %d, want a refusal\n%s", flags, r.code, r.all())
+		}
+	}
+	w.run("source", "add", "kubernetes", "prod-1", "--kubeconfig", wrongToken, "--force")
 	awaitProblem("CredentialsInvalid")
 	up.kill()
 	w.up("--dns", dns)
