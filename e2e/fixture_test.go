@@ -139,7 +139,18 @@ func (w *fixture) reportRaces() {
 // killStrays kills all processes that still use the data directory.
 func killStrays(t *testing.T, data string) {
 	t.Helper()
-	for _, pid := range processesOf(data) {
+	pids := processesOf(data)
+	// nginx overwrites its environment and arguments, so only its working directory identifies it.
+	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
+	for _, link := range links {
+		var pid int
+		if dir, _ := os.Readlink(link); strings.HasPrefix(dir, data+"/") {
+			if _, err := fmt.Sscanf(link, "/proc/%d", &pid); err == nil {
+				pids = append(pids, pid)
+			}
+		}
+	}
+	for _, pid := range pids {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			t.Errorf("cannot kill %d: %v", pid, err)
 		}
