@@ -9,7 +9,7 @@ containers=(runc slirp4netns newuidmap unshare nsenter)
 integration=(
   gcc python3 node nginx strace curl postgres haproxy pebble docker-registry busybox dig "${containers[@]}"
 )
-cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer prometheus)
+cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer prometheus prometheus-alertmanager)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;

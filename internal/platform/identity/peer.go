@@ -6,6 +6,8 @@ import (
 	"crypto/x509"
 	"fmt"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 )
 
 // Peer is the authenticated remote side of a connection. The zero value is an anonymous peer.
@@ -18,6 +20,30 @@ type Peer struct {
 	Host     string // for a service identity, the host to which it was issued
 
 	Attestation Attestation
+	// User is set if the peer presented a bearer token. ID.Role is then [User].
+	User *UserInfo
+}
+
+// User is the role of a person or CI system that presented a bearer token. No certificate has it.
+const User Role = "user"
+
+// UserInfo describes a user's authenticated credential.
+type UserInfo struct {
+	Grants rbac.Grants
+	// Credential identifies the token in audit records. It is not secret.
+	Credential string
+}
+
+// Grants returns the peer's user roles. An operator certificate and the local socket have the admin
+// role. Other certificates have none.
+func (p Peer) Grants() rbac.Grants {
+	switch {
+	case p.User != nil:
+		return p.User.Grants
+	case p.ID.Role == Operator && !p.Expired:
+		return rbac.Grants{{Role: rbac.Admin}}
+	}
+	return nil
 }
 
 // Anonymous reports whether the peer presented no identity.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/url"
 	"path"
 	"slices"
 	"strings"
@@ -15,8 +16,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
@@ -26,8 +27,8 @@ import (
 )
 
 // rejectUnknownMethods responds to unknown paths with a NotFound error that lists the valid ones.
-func rejectUnknownMethods(next http.Handler) http.Handler {
-	known := methodPaths()
+func rejectUnknownMethods(next *http.ServeMux) http.Handler {
+	known := methodPaths(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if known[r.URL.Path] {
 			next.ServeHTTP(w, r)
@@ -47,24 +48,21 @@ func rejectUnknownMethods(next http.Handler) http.Handler {
 	})
 }
 
-// methodPaths returns the set of paths that Handler serves.
-func methodPaths() map[string]bool {
+// methodPaths returns the set of RPC paths that mux serves.
+func methodPaths(mux *http.ServeMux) map[string]bool {
 	out := map[string]bool{}
-	for _, f := range []protoreflect.FileDescriptor{
-		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_secret_proto,
-		fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_discovery_proto,
-		fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_source_proto, fairleadv1.File_fairlead_v1_sink_proto,
-		fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
-		fairleadv1.File_fairlead_v1_identity_proto, fairleadv1.File_fairlead_v1_job_proto,
-		fairleadv1.File_fairlead_v1_attest_proto,
-	} {
+	protoregistry.GlobalFiles.RangeFilesByPackage("fairlead.v1", func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
 			for j := range s.Methods().Len() {
-				out[fmt.Sprintf("/%s/%s", s.FullName(), s.Methods().Get(j).Name())] = true
+				p := fmt.Sprintf("/%s/%s", s.FullName(), s.Methods().Get(j).Name())
+				if _, pattern := mux.Handler(&http.Request{URL: &url.URL{Path: p}}); pattern != "" {
+					out[p] = true
+				}
 			}
 		}
-	}
+		return true
+	})
 	return out
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
@@ -41,20 +42,19 @@ type Rule struct {
 	Procedures []string
 }
 
+// UserAPI stands for all procedures that have a rule in package rbac. The API's handlers enforce those
+// rules, because they depend on the request.
+const UserAPI = "fairlead.v1.SERVICE/*"
+
 const (
-	procJoin  = "fairlead.v1.IdentityService/Join"
-	procRenew = "fairlead.v1.IdentityService/Renew"
-	// Methods that issue certificates: to external applications, and to services that run on hosts.
-	procIssueCaller  = "fairlead.v1.IdentityService/IssueCaller"
+	procJoin         = "fairlead.v1.IdentityService/Join"
+	procRenew        = "fairlead.v1.IdentityService/Renew"
 	procIssueService = "fairlead.v1.IdentityService/IssueService"
-	procRevoke       = "fairlead.v1.IdentityService/RevokeIdentity"
-	procIdentities   = "fairlead.v1.IdentityService/ListIdentities"
 	procRevocations  = "fairlead.v1.IdentityService/WatchRevocations"
 	procSubscribe    = "fairlead.v1.SubscriptionService/*"
 	procReport       = "fairlead.v1.EvidenceService/ReportOutcomes"
 	procReportMerged = "fairlead.v1.EvidenceService/ReportMerged"
 	procRegister     = "fairlead.v1.RegistryService/*"
-	procBindings     = "fairlead.v1.BindingAPIService/*"
 	procAttest       = "fairlead.v1.AttestationService/*"
 	procWorkload     = "fairlead.v1.WorkloadService/*"
 	procResolve      = "fairlead.v1.ResolveService/*"
@@ -62,7 +62,6 @@ const (
 
 // Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
-	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.JobAPIService/*", "fairlead.v1.SecretAPIService/*", "fairlead.v1.QueueAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", "fairlead.v1.ExposureAPIService/*", "fairlead.v1.SourceAPIService/*", "fairlead.v1.SinkAPIService/*", procBindings, procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
 	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin, procAttest}},
@@ -74,8 +73,9 @@ func Rules() []Rule {
 		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
 		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
 		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procWorkload, procRenew}},
-		{Subject(identity.Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
-		{Subject(identity.Operator), SocketLocal, operatorAPI},
+		{Subject(identity.Operator), SocketControl, []string{procRenew, UserAPI}},
+		{Subject(identity.User), SocketControl, []string{UserAPI}},
+		{Subject(identity.Operator), SocketLocal, []string{UserAPI}},
 		{Subject(identity.Gateway), SocketRelay, []string{procSubscribe, procReport}},
 		{Subject(identity.Relay), SocketRelay, []string{procSubscribe, procReport}},
 		{Subject(identity.Agent), SocketRelay, []string{procSubscribe, procReport}},
@@ -173,5 +173,8 @@ func (r Rule) matchesProcedure(procedure string) bool {
 	if !ok || method == "" || strings.Contains(method, "/") {
 		return false
 	}
-	return slices.Contains(r.Procedures, procedure) || slices.Contains(r.Procedures, service+"/*")
+	if _, ok := rbac.RuleFor(procedure); ok && slices.Contains(r.Procedures, UserAPI) {
+		return true
+	}
+	return slices.Contains(r.Procedures, procedure) || slices.Contains(r.Procedures, service+"/*") && service+"/*" != UserAPI
 }

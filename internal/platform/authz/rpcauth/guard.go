@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -25,6 +26,11 @@ type Guard struct {
 	Now func() time.Time
 	// Revoked lists the identities whose calls are always rejected. It may be nil.
 	Revoked *identity.RevocationList
+	// Authenticate, if set, verifies the bearer token of an HTTP request. The context that it returns is
+	// derived from ctx, and is canceled when the token expires or is revoked, or its grants change.
+	Authenticate func(ctx context.Context, token string) (context.Context, identity.Peer, error)
+	// OnDenied, if set, is called for each rejected call. The peer is anonymous if authentication failed.
+	OnDenied func(p identity.Peer, procedure string, err error)
 }
 
 // LocalMiddleware authorizes Unix socket requests, treating every client as the named operator.
@@ -58,18 +64,40 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 		}
 		guard := g
 		p, err := identity.PeerAt(*r.TLS, g.now())
-		if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
+		if token, ok := bearerToken(r); ok && g.Authenticate != nil {
+			// A standby forwards the token, so the leader verifies it again.
+			ctx, cancel := context.WithCancel(r.Context())
+			defer cancel()
+			if ctx, p, err = g.Authenticate(ctx, token); err != nil {
+				WriteError(w, r, g.denied(identity.Peer{}, r.URL.Path, err))
+				return
+			}
+			r = r.WithContext(ctx)
+		} else if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
 			p, guard.Revoked = identity.Peer{Attestation: identity.ParseAttestation(r.Header[attestationHeader])}, nil
 			p.ID, err = identity.ParseID(principal)
 		}
 		if err != nil {
-			WriteError(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
+			WriteError(w, r, g.denied(identity.Peer{}, r.URL.Path, errcode.Wrap(errcode.Unauthenticated, "", err)))
 			return
 		}
 		guard.authorizeAndServe(w, r, p, next)
 	})
+}
+
+func bearerToken(r *http.Request) (string, bool) {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return token, strings.EqualFold(scheme, "Bearer")
+}
+
+// denied reports a rejected call to OnDenied, and returns err.
+func (g Guard) denied(p identity.Peer, procedure string, err error) error {
+	if g.OnDenied != nil {
+		g.OnDenied(p, procedure, err)
+	}
+	return err
 }
 
 func (g Guard) authorizeAndServe(w http.ResponseWriter, r *http.Request, p identity.Peer, next http.Handler) {
@@ -78,7 +106,7 @@ func (g Guard) authorizeAndServe(w http.ResponseWriter, r *http.Request, p ident
 	stop := g.Revoked.OnRevoke(p, cancel)
 	defer stop()
 	if err := g.authorize(r.URL.Path, p); err != nil {
-		WriteError(w, r, err)
+		WriteError(w, r, g.denied(p, r.URL.Path, err))
 		return
 	}
 	next.ServeHTTP(w, r.WithContext(identity.ContextWithPeer(ctx, p)))
@@ -131,7 +159,7 @@ func (g Guard) authorizeGRPC(ctx context.Context, procedure string) (context.Con
 		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
 	if err := g.authorize(procedure, p); err != nil {
-		return nil, err
+		return nil, g.denied(p, procedure, err)
 	}
 	return identity.ContextWithPeer(ctx, p), nil
 }

@@ -1,0 +1,150 @@
+// Package rbac decides what users may do. A [Grant] gives a user a [Role] for some or all services,
+// a role is a set of permissions, and [RuleFor] returns the permission that an RPC requires.
+// Anything that is not granted is denied.
+package rbac
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Role is a named set of permissions. Each role includes the permissions of the roles before it.
+type Role string
+
+// User roles.
+const (
+	Viewer   Role = "viewer"
+	Deployer Role = "deployer"
+	Operator Role = "operator"
+	Admin    Role = "admin"
+)
+
+// Roles returns all roles, from the least to the most privileged.
+func Roles() []Role { return []Role{Viewer, Deployer, Operator, Admin} }
+
+// Permission is a verb on a kind of resource, in the form RESOURCE.VERB.
+type Permission string
+
+// Permissions. Jobs and worker pools count as services.
+const (
+	ReadServices Permission = "services.read"
+	ReadLogs     Permission = "logs.read"
+	ReadQueues   Permission = "queues.read"
+	ListSecrets  Permission = "secrets.list" // names and versions, not values
+	ReadCluster  Permission = "cluster.read"
+
+	DeployServices Permission = "services.deploy"
+	WriteQueues    Permission = "queues.write" // includes reading the payloads of tasks
+	WriteSecrets   Permission = "secrets.write"
+	ReadSecrets    Permission = "secrets.read" // pass a secret's values to a workload
+
+	OperateServices Permission = "services.operate" // take instances out of rotation
+	OperateCluster  Permission = "cluster.operate"
+	ReadAudit       Permission = "audit.read"
+
+	RunAsRoot        Permission = "services.runAsRoot"
+	ConfigureCluster Permission = "cluster.configure"
+	ManageIdentities Permission = "identities.manage" // join tokens, certificates, bindings and the CA
+	ManageUsers      Permission = "users.manage"
+)
+
+// addedPermissions lists the permissions that each role adds to those of the previous role.
+var addedPermissions = map[Role][]Permission{
+	Viewer:   {ReadServices, ReadLogs, ReadQueues, ListSecrets, ReadCluster},
+	Deployer: {DeployServices, WriteQueues, WriteSecrets, ReadSecrets},
+	Operator: {OperateServices, OperateCluster, ReadAudit},
+	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers},
+}
+
+// LowestRole returns the least privileged role that has p, or "" if no role has it.
+func (p Permission) LowestRole() Role {
+	for role, added := range addedPermissions {
+		if slices.Contains(added, p) {
+			return role
+		}
+	}
+	return ""
+}
+
+// Has reports whether the role includes p.
+func (r Role) Has(p Permission) bool {
+	lowest := slices.Index(Roles(), p.LowestRole())
+	return lowest >= 0 && slices.Index(Roles(), r) >= lowest
+}
+
+// Grant gives a role for the services that match any of Services or belong to any of Owners. If both
+// are empty, the grant is unscoped: it covers all services and the cluster itself.
+type Grant struct {
+	Role Role `json:"role"`
+	// Services are names in which * matches any sequence of characters. They also match the names of
+	// jobs, queues and secrets.
+	Services []string `json:"services,omitempty"`
+	// Owners are compared with the owner in a service's policy.
+	Owners []string `json:"owners,omitempty"`
+}
+
+var servicePattern = regexp.MustCompile(`^[a-z0-9*][a-z0-9*._-]{0,127}$`)
+
+// Validate returns an error if g has an unknown role or a malformed scope.
+func (g Grant) Validate() error {
+	if !slices.Contains(Roles(), g.Role) {
+		return fmt.Errorf("unknown role %q: use viewer, deployer, operator or admin", g.Role)
+	}
+	if g.Role == Admin && g.Scoped() {
+		return errors.New("the admin role applies to the whole cluster: use the operator role to limit a user to some services")
+	}
+	for _, pattern := range g.Services {
+		if !servicePattern.MatchString(pattern) {
+			return fmt.Errorf("invalid service pattern %q: use a name in which * matches any characters, such as payments-*", pattern)
+		}
+	}
+	if slices.Contains(g.Owners, "") {
+		return errors.New("an owner must not be empty")
+	}
+	return nil
+}
+
+// Scoped reports whether g is limited to some services.
+func (g Grant) Scoped() bool { return len(g.Services)+len(g.Owners) > 0 }
+
+// String returns a description such as "operator for payments-*, owner team-a".
+func (g Grant) String() string {
+	if !g.Scoped() {
+		return string(g.Role)
+	}
+	scopes := slices.Clone(g.Services)
+	for _, owner := range g.Owners {
+		scopes = append(scopes, "owner "+owner)
+	}
+	return string(g.Role) + " for " + strings.Join(scopes, ", ")
+}
+
+// Object is a service, job, queue or secret. The zero Object is the cluster as a whole.
+type Object struct{ Name, Owner string }
+
+func (g Grant) covers(o Object) bool {
+	if !g.Scoped() {
+		return true
+	}
+	return o.Name != "" && (slices.Contains(g.Owners, o.Owner) || slices.ContainsFunc(g.Services, func(pattern string) bool {
+		matched, _ := path.Match(pattern, o.Name) // Validate rejects malformed patterns
+		return matched
+	}))
+}
+
+// Grants are all the grants of one user.
+type Grants []Grant
+
+// Allow reports whether a grant gives p for o.
+func (gs Grants) Allow(p Permission, o Object) bool {
+	return slices.ContainsFunc(gs, func(g Grant) bool { return g.Role.Has(p) && g.covers(o) })
+}
+
+// AllowAny reports whether a grant gives p, regardless of its scope.
+func (gs Grants) AllowAny(p Permission) bool {
+	return slices.ContainsFunc(gs, func(g Grant) bool { return g.Role.Has(p) })
+}
