@@ -46,9 +46,10 @@ type Env struct {
 
 // commands defines the global flags and the command tree.
 type commands struct {
-	API    string `name:"api" env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT or a socket path. Default: the socket in the data directory, then 127.0.0.1:7700."`
-	Data   string `name:"data" env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data directory. Default: /var/lib/fairlead for root, otherwise $XDG_DATA_HOME/fairlead."`
-	Output string `short:"o" name:"output" enum:"table,json,yaml" default:"table" help:"Output format: ${enum}."`
+	API     string `name:"api" env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT, an https:// URL or a socket path. Default: the current context, then the socket in the data directory, then 127.0.0.1:7700."`
+	Data    string `name:"data" env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data directory. Default: /var/lib/fairlead for root, otherwise $XDG_DATA_HOME/fairlead."`
+	Context string `name:"context" placeholder:"NAME" help:"Use this context instead of the current one or the environment variables. See 'fairlead context list'."`
+	Output  string `short:"o" name:"output" enum:"table,json,yaml" default:"table" help:"Output format: ${enum}."`
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
@@ -94,6 +95,12 @@ type commands struct {
 	Identity  identityCmd  `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
+
+	Login    loginCmd   `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
+	Logout   logoutCmd  `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
+	Contexts contextCmd `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`
+	Whoami   whoamiCmd  `cmd:"" minor:"" group:"Access" help:"Show your user name and roles."`
+	User     userCmd    `cmd:"" group:"Access" help:"Manage users, their tokens and OIDC."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`
@@ -142,6 +149,8 @@ type invocation struct {
 	env  Env
 	opts *commands
 	out  *printer
+	// explicitData reports whether --data or FAIRLEAD_DATA is set, which overrides the current context.
+	explicitData bool
 }
 
 // exitError sets the exit code of a command that has already printed its result.
@@ -179,13 +188,17 @@ func Run(ctx context.Context, env Env) int {
 		fmt.Fprintf(env.Stderr, "fairlead: %s\n%s\n", parseErrorText(err), usageHint(err, env.Args))
 		return ExitInvalid
 	}
-	if opts.Data == "" {
+	if opts.Context != "" && opts.API == env.Getenv("FAIRLEAD_API") {
+		opts.API = "" // a flag takes precedence over the environment
+	}
+	explicitData := opts.Data != ""
+	if !explicitData {
 		opts.Data = options.DefaultDataDir(env.Getenv, os.Geteuid())
 	}
 	if opts.Data, err = filepath.Abs(opts.Data); err != nil { // the path is printed and persisted
 		return reportError(env, fmt.Errorf("cannot resolve the data directory: %w", err))
 	}
-	c := &invocation{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output)}
+	c := &invocation{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output), explicitData: explicitData}
 	return reportError(env, c.run(kctx))
 }
 

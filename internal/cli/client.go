@@ -46,12 +46,19 @@ type client struct {
 	identity fairleadv1connect.IdentityServiceClient
 	bindings fairleadv1connect.BindingAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
+	users    fairleadv1connect.UserAPIServiceClient
+	login    fairleadv1connect.LoginServiceClient
 	close    func()
 }
 
-// dial connects to --api if it is set. Otherwise it tries the socket in the data directory and then
-// DefaultAPI.
+// dial connects with a token if selectTarget finds one. Otherwise it connects as the operator: to
+// --api if it is set, or else to the socket in the data directory and then DefaultAPI.
 func (inv *invocation) dial() (*client, error) {
+	if t, err := selectTarget(inv); err != nil {
+		return nil, err
+	} else if t != nil {
+		return dialTarget(inv, t)
+	}
 	if api := inv.opts.API; api != "" {
 		if path, ok := socketPath(api); ok {
 			return inv.dialSocket(path)
@@ -76,7 +83,7 @@ func socketPath(api string) (string, bool) {
 	if path, ok := strings.CutPrefix(api, "unix:"); ok {
 		return path, true
 	}
-	return api, strings.Contains(api, "/")
+	return api, strings.Contains(api, "/") && !strings.Contains(api, "://")
 }
 
 func (inv *invocation) dialSocket(path string) (*client, error) {
@@ -98,10 +105,14 @@ func (inv *invocation) dialSocket(path string) (*client, error) {
 	return inv.newClient(transport, "http://fairlead"), nil
 }
 
-func (inv *invocation) dialTLS(address string) (*client, error) {
+func (inv *invocation) dialTLS(api string) (*client, error) {
+	address, err := apiAddress(api)
+	if err != nil {
+		return nil, err
+	}
 	cfg, err := identity.OperatorTLS(inv.opts.Data)
 	if err != nil {
-		return nil, &unreachableError{err}
+		return nil, &unreachableError{errcode.Wrap(errcode.Unauthenticated, "to connect as a user, set FAIRLEAD_TOKEN, or run `fairlead login` and omit --api", err)}
 	}
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(inv.ctx, "tcp", address)
 	if err != nil {
@@ -111,16 +122,25 @@ func (inv *invocation) dialTLS(address string) (*client, error) {
 	return inv.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil
 }
 
-func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
+type closableTransport interface {
+	http.RoundTripper
+	CloseIdleConnections()
+}
+
+func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
 		fmt.Fprintln(inv.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
 	}}}
+	// A redirect could send a token to a server that has not been verified.
+	hc.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &client{
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
+		users:                     fairleadv1connect.NewUserAPIServiceClient(hc, baseURL),
+		login:                     fairleadv1connect.NewLoginServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),

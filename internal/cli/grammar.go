@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"strings"
@@ -11,7 +12,7 @@ import (
 // onlyNamedCommand makes the parser omit the top-level commands that args does not select, because
 // building all of them takes longer than running most. It omits nothing if the command is unknown.
 func onlyNamedCommand(args []string) kong.Option {
-	for len(args) > 2 && slices.Contains([]string{"--api", "--data", "--output", "-o"}, args[0]) {
+	for len(args) > 2 && slices.Contains([]string{"--api", "--data", "--context", "--output", "-o"}, args[0]) {
 		args = args[2:]
 	}
 	var others []string
@@ -20,7 +21,7 @@ func onlyNamedCommand(args []string) kong.Option {
 		if _, isCommand := field.Tag.Lookup("cmd"); !isCommand {
 			continue
 		}
-		if len(args) > 0 && args[0] == strings.ToLower(field.Name) {
+		if len(args) > 0 && args[0] == cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
 			found = field.Name != "Reference" // it prints every command
 		} else {
 			others = append(others, field.Name)

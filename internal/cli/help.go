@@ -32,7 +32,7 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 		return err
 	}
 	fmt.Fprintln(w, "Fairlead deploys services and routes clients to their healthy instances.")
-	fmt.Fprintln(w, "Usage: fairlead [--api ADDR] [--data DIR] [-o table|json|yaml] COMMAND")
+	fmt.Fprintln(w, "Usage: fairlead [--context NAME] [--api ADDR] [--data DIR] [-o table|json|yaml] COMMAND")
 	group := ""
 	var minor []string // listed by name only, to save lines
 	for _, n := range ctx.Model.Children {

@@ -238,7 +238,7 @@ func (inv *invocation) tlsAddress() (string, error) {
 	if path, ok := socketPath(api); ok {
 		return "", errcode.New(errcode.Invalid, "set the control-plane address with --api HOST:PORT", "cannot use socket %s: authenticating with an identity requires TLS", path)
 	}
-	return api, nil
+	return apiAddress(api)
 }
 
 // checkReachable verifies that a TLS connection to the control plane can be established.

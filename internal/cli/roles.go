@@ -108,6 +108,9 @@ type upCmd struct {
 }
 
 func (cmd *upCmd) Run(c *invocation) error {
+	if name, saved, _ := selectContext(c); saved != nil {
+		fmt.Fprintf(c.env.Stderr, "warning: commands go to context %s (%s); to use this cluster, run `fairlead context use local`\n", name, saved.URL)
+	}
 	return wrapUnavailable(c.env.Roles.Up(c.ctx, options.Up{
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),

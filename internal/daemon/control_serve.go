@@ -52,9 +52,14 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot load the revocation list: %w", err), ln.Close(), c.socket.Close())
 	}
+	if err := c.api.Users.ReserveOperatorName(ctx, operatorName()); err != nil {
+		c.p.log.Warn("cannot reserve the name of the operator credential", "error", err)
+	}
+	// A replica that has resigned still serves requests, so this task stops only when it closes.
+	c.closers = append(c.closers, startTask(ctx, c.api.Users.Authenticator.Run).stop)
 	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
 	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
-	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, Authenticate: c.api.Users.Authenticator.Authenticate}
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.revoked)),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -128,6 +133,9 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		}
 		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired join tokens", "error", err)
+		}
+		if err := c.api.Users.DeleteExpiredSessions(ctx); err != nil {
+			c.p.log.Warn("cannot delete expired OIDC sessions", "error", err)
 		}
 		if err := c.api.Enrollment.ReleaseExpiredNames(ctx); err != nil {
 			c.p.log.Warn("cannot release the names of stopped workloads", "error", err)

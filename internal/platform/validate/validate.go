@@ -79,7 +79,9 @@ var checkedByHandler = map[string]bool{
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,
 
-	"KubernetesProof.jwt": true, // errors must not quote a credential
+	"KubernetesProof.jwt":   true, // errors must not quote a credential
+	"LoginRequest.id_token": true,
+	"OIDCProvider.ca_pem":   true,
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

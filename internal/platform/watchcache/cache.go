@@ -31,6 +31,7 @@ type Index interface {
 // Wait and LastChange are safe for concurrent use.
 type Cache struct {
 	store   store.Store
+	kind    string // empty for all kinds
 	log     *slog.Logger
 	indexes []Index
 	watcher store.Watcher
@@ -45,7 +46,12 @@ type Cache struct {
 // Open loads all of the store's documents into indexes. The caller must then call NotifyIndexes once,
 // and Run to keep them current.
 func Open(ctx context.Context, s store.Store, log *slog.Logger, indexes ...Index) (*Cache, error) {
-	c := &Cache{store: s, log: log, indexes: indexes}
+	return OpenKind(ctx, s, log, "", indexes...)
+}
+
+// OpenKind is like [Open], but loads only documents of one kind. Indexes still receive every commit.
+func OpenKind(ctx context.Context, s store.Store, log *slog.Logger, kind string, indexes ...Index) (*Cache, error) {
+	c := &Cache{store: s, kind: kind, log: log, indexes: indexes}
 	if err := c.listAndWatch(ctx); err != nil {
 		return nil, err
 	}
@@ -100,7 +106,7 @@ func (c *Cache) reloadWithRetry(ctx context.Context) error {
 // listAndWatch loads all documents into the indexes and opens a watch from that snapshot.
 func (c *Cache) listAndWatch(ctx context.Context) error {
 	for {
-		documents, sequence, err := c.store.List(ctx, store.Query{})
+		documents, sequence, err := c.store.List(ctx, store.Query{Kind: c.kind})
 		if err != nil {
 			return fmt.Errorf("cannot list the store: %w", err)
 		}

@@ -39,6 +39,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
+	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -107,6 +108,8 @@ type Config struct {
 	IsControlPlaneHost func(host string) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
+	// Address is the HOST:PORT that this replica advertises, which users are told to log in to.
+	Address string
 	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
 	MinReady time.Duration
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
@@ -180,6 +183,7 @@ type API struct {
 	Resolver    *ResolveAPI
 	Attestation *attestation.Service
 	Workloads   *WorkloadAPI
+	Users       *users.Service
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -191,6 +195,7 @@ type API struct {
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
+	users     *userAPI
 	log       *slog.Logger
 }
 
@@ -250,6 +255,8 @@ func New(c Config) *API {
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
+	a.Users = users.New(c.Store, c.CA, a.log)
+	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address}
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
@@ -280,6 +287,8 @@ func (a *API) Handler() http.Handler {
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
+	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, append(opts, connect.WithReadMaxBytes(64<<10))...))
 	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
 	return rejectUnknownMethods(mux)
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,6 +109,9 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
 		resp, err := next(ctx, req)
+		if errors.Is(err, context.Canceled) && !errors.Is(err, store.ErrUnknown) {
+			err = cmp.Or(rpcauth.CredentialEnded(ctx), err)
+		}
 		if err != nil {
 			return nil, i.toConnectError(req.Spec().Procedure, err)
 		}
@@ -117,7 +121,8 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 
 func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		if err := next(ctx, validatingStream{conn}); err != nil {
+		err := next(ctx, validatingStream{conn})
+		if err = cmp.Or(rpcauth.CredentialEnded(ctx), err); err != nil {
 			return i.toConnectError(conn.Spec().Procedure, err)
 		}
 		return nil

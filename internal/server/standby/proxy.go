@@ -136,6 +136,10 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			px.writeLeaderRequiredError(rw, r, errors.New(DescribeLeader(leader)))
 			return
 		}
+		// The leader also ends a call whose token was revoked, and its response gives the reason.
+		ctx, cancel := rpcauth.WithGracePeriod(r.Context())
+		defer cancel()
+		r = r.WithContext(ctx)
 		if !streaming {
 			ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 			defer cancel()

@@ -56,6 +56,7 @@ const (
 	procReportMerged = "fairlead.v1.EvidenceService/ReportMerged"
 	procRegister     = "fairlead.v1.RegistryService/*"
 	procAttest       = "fairlead.v1.AttestationService/*"
+	procLogin        = "fairlead.v1.LoginService/*"
 	procWorkload     = "fairlead.v1.WorkloadService/*"
 	procResolve      = "fairlead.v1.ResolveService/*"
 )
@@ -64,7 +65,7 @@ const (
 func Rules() []Rule {
 	xds := []string{"envoy.service.discovery.v3.AggregatedDiscoveryService/*", "envoy.service.load_stats.v3.LoadReportingService/*"}
 	return []Rule{
-		{Anonymous, SocketControl, []string{procJoin, procAttest}},
+		{Anonymous, SocketControl, []string{procJoin, procAttest, procLogin}},
 		{Expired, SocketControl, []string{procRenew}},
 		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", "fairlead.v1.QueueWorkerService/*", procIssueService, procRenew}},
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
@@ -109,7 +110,7 @@ func (e *ForbiddenError) Unwrap() error { return ErrForbidden }
 func (e *ForbiddenError) Hint() string {
 	switch e.Subject {
 	case Anonymous:
-		return "a client certificate is required: join with a token, or use the operator credential"
+		return "a token or client certificate is required: run `fairlead login`, set FAIRLEAD_TOKEN, or join with a join token"
 	case Expired:
 		return "the identity has expired: renew it, or join again with a new token"
 	default:

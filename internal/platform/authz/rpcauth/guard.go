@@ -49,8 +49,12 @@ const PrincipalHeader = "Fairlead-Principal"
 // attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
 const attestationHeader = "Fairlead-Attestation"
 
-// SetPrincipal makes a forwarded request act as p. It replaces any values that the client sent.
+// SetPrincipal makes a forwarded request act as p. It replaces any values that the client sent. A
+// user's request must keep its Authorization header, because the leader verifies the token itself.
 func SetPrincipal(h http.Header, p identity.Peer) {
+	if p.User == nil {
+		h.Del("Authorization") // the local socket ignores tokens, so the leader must too
+	}
 	h.Set(PrincipalHeader, p.ID.String())
 	h[attestationHeader] = p.Attestation.Fields()
 }
@@ -73,6 +77,7 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 				return
 			}
 			r = r.WithContext(ctx)
+			defer interruptWhenCredentialEnds(ctx, w)()
 		} else if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.

@@ -1,0 +1,219 @@
+package users
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
+)
+
+// Reasons for which a credential is denied or a call is ended.
+const (
+	ReasonTokenInvalid     = "TokenInvalid" // malformed, forged, or its user was removed
+	ReasonTokenExpired     = "TokenExpired"
+	ReasonTokenRevoked     = "TokenRevoked"
+	ReasonWrongAudience    = "WrongAudience" // for another cluster or another OIDC client
+	ReasonTokenReplayed    = "TokenReplayed"
+	ReasonClaimInvalid     = "ClaimInvalid"
+	ReasonEmailUnverified  = "EmailUnverified"
+	ReasonNoGrants         = "NoGrants" // none of an OIDC user's groups is mapped
+	ReasonGrantsChanged    = "GrantsChanged"
+	ReasonLifetimeExceeded = "LifetimeExceeded"
+)
+
+const (
+	newTokenHint = "ask an admin for a new token (`fairlead user token create`), then run `fairlead login` or set FAIRLEAD_TOKEN"
+	loginHint    = "run `fairlead login` again"
+)
+
+func withReason(reason string, err *errcode.Error) error {
+	err.Reason = reason
+	return err
+}
+
+func deny(reason, hint, format string, args ...any) error {
+	return withReason(reason, errcode.New(errcode.Unauthenticated, hint, format, args...))
+}
+
+// Authenticator verifies bearer tokens, and ends the calls of tokens that are no longer valid. It is
+// safe for concurrent use.
+type Authenticator struct {
+	ca       CA
+	cache    *cache
+	attempts *prometheus.CounterVec
+
+	mu    sync.Mutex                // acquired before cache.mu
+	calls map[string]map[*call]bool // by user
+}
+
+// call is a request or stream in progress.
+type call struct {
+	tokenID string
+	grants  rbac.Grants
+	cancel  context.CancelCauseFunc
+}
+
+func newAuthenticator(st store.Store, ca CA, log *slog.Logger) *Authenticator {
+	a := &Authenticator{ca: ca, calls: map[string]map[*call]bool{}}
+	a.cache = &cache{store: st, log: log, onChange: a.endInvalidCalls}
+	a.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_authentications_total",
+		Help: "Requests with a bearer token (method token) and OIDC logins (method oidc), by result: ok, or the reason for the failure.",
+	}, []string{"method", "result"})
+	return a
+}
+
+// Collector returns the metrics of authentication.
+func (a *Authenticator) Collector() prometheus.Collector { return a.attempts }
+
+func (a *Authenticator) count(method string, err error) {
+	result := "ok"
+	if err != nil {
+		result = string(errcode.CodeOf(err))
+	}
+	if coded, ok := errors.AsType[*errcode.Error](err); ok {
+		result = cmp.Or(coded.Reason, result)
+	}
+	a.attempts.WithLabelValues(method, result).Inc()
+}
+
+// Run keeps the cache current until ctx is done. Known tokens stay valid while the store is unavailable.
+func (a *Authenticator) Run(ctx context.Context) error {
+	var throttle logthrottle.Throttle
+	for ; ctx.Err() == nil; retry.Sleep(ctx, minReadInterval) {
+		watch, err := watchcache.OpenKind(ctx, a.cache.store, a.cache.log, kind, a.cache)
+		if err == nil {
+			watch.NotifyIndexes()
+			err = watch.Run(ctx)
+		}
+		if ctx.Err() == nil && throttle.RecordFailure(time.Now()) {
+			a.cache.log.Warn("cannot watch users; changes to tokens and roles are delayed on this replica", "error", err)
+		}
+	}
+	return nil
+}
+
+// Authenticate implements rpcauth.Guard.Authenticate. The caller must cancel ctx when the call ends.
+func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ context.Context, _ identity.Peer, err error) {
+	defer func() { a.count("token", err) }()
+	presented, err := identity.ParseUserToken(bearer)
+	if err != nil {
+		return nil, identity.Peer{}, deny(ReasonTokenInvalid, "copy the whole token that `fairlead user add` printed", "invalid token: %w", err)
+	}
+	if u, _ := a.cache.lookup(presented.ID()); u == nil {
+		// Another replica may have just created the token.
+		if err := a.cache.catchUp(ctx); err != nil {
+			return nil, identity.Peer{}, err
+		}
+	}
+
+	// The lock makes a concurrent revocation either visible here or find the call.
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	u, config := a.cache.lookup(presented.ID())
+	switch {
+	case u == nil && presented.CAFingerprint() != identity.ShortFingerprint(a.ca.Fingerprint()):
+		return nil, identity.Peer{}, deny(ReasonWrongAudience, "check --api and `fairlead context list`", "the token is unknown here, and names another cluster's CA")
+	case u == nil || !presented.Matches(u.token(presented.ID()).SecretHash):
+		return nil, identity.Peer{}, deny(ReasonTokenInvalid, newTokenHint, "the token is not valid, or its user was removed")
+	}
+	token := *u.token(presented.ID())
+	grants, err := currentGrants(u, token, config)
+	if err != nil {
+		return nil, identity.Peer{}, err
+	}
+	return a.trackLocked(ctx, u.Name, token, grants), identity.Peer{
+		ID:       identity.ID{TrustDomain: a.ca.TrustDomain(), Role: identity.User, Name: u.Name},
+		NotAfter: token.ExpiresAt,
+		User:     &identity.UserInfo{Grants: grants, Credential: token.ID},
+	}, nil
+}
+
+// currentGrants returns what a token may do now, or the reason why it is denied.
+func currentGrants(u *User, t Token, config *OIDC) (rbac.Grants, error) {
+	grants := config.grantsOf(u)
+	switch {
+	case config.revoked(t):
+		noun, hint := describe(t)
+		return nil, deny(ReasonTokenRevoked, hint, "%s %s of user %s was revoked", noun, t.ID, u.Name)
+	case !t.Active(time.Now()):
+		return nil, expiredError(u.Name, t)
+	case len(grants) == 0:
+		return nil, noGrantsError(u)
+	}
+	return grants, nil
+}
+
+func describe(t Token) (noun, renewalHint string) {
+	if t.Provider != "" {
+		return "session", loginHint
+	}
+	return "token", newTokenHint
+}
+
+func expiredError(user string, t Token) error {
+	noun, hint := describe(t)
+	return deny(ReasonTokenExpired, hint, "%s %s of user %s expired at %s", noun, t.ID, user, formatTime(t.ExpiresAt))
+}
+
+// trackLocked returns a context that is canceled when the token expires or endInvalidCalls ends it.
+func (a *Authenticator) trackLocked(ctx context.Context, user string, t Token, grants rbac.Grants) context.Context {
+	ctx, cancel := context.WithCancelCause(ctx)
+	c := &call{tokenID: t.ID, grants: grants, cancel: cancel}
+	if a.calls[user] == nil {
+		a.calls[user] = map[*call]bool{}
+	}
+	a.calls[user][c] = true
+	expiry := time.AfterFunc(time.Until(t.ExpiresAt), func() { cancel(expiredError(user, t)) })
+	context.AfterFunc(ctx, func() {
+		expiry.Stop()
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if delete(a.calls[user], c); len(a.calls[user]) == 0 {
+			delete(a.calls, user)
+		}
+	})
+	return ctx
+}
+
+// endInvalidCalls checks the calls of one user again, or those of all users if user is empty.
+func (a *Authenticator) endInvalidCalls(user string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	affected := a.calls
+	if user != "" {
+		affected = map[string]map[*call]bool{user: a.calls[user]}
+	}
+	for name, calls := range affected {
+		for c := range calls {
+			if err := a.recheck(name, c); err != nil {
+				c.cancel(err)
+			}
+		}
+	}
+}
+
+func (a *Authenticator) recheck(name string, c *call) error {
+	u, config := a.cache.lookup(c.tokenID)
+	if u == nil {
+		return deny(ReasonTokenRevoked, "ask an admin for access", "user %s was removed", name)
+	}
+	grants, err := currentGrants(u, *u.token(c.tokenID), config)
+	if err == nil && !slices.EqualFunc(grants, c.grants, equalGrant) {
+		return deny(ReasonGrantsChanged, "run the command again; `fairlead whoami` shows the new roles", "the roles of user %s have changed", name)
+	}
+	return err
+}

@@ -1,0 +1,296 @@
+package users
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/openid"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+const (
+	defaultSessionTTL = 8 * time.Hour
+	maxSessionTTL     = 24 * time.Hour
+	maxSessions       = 10 // per user; a further login revokes the oldest
+	maxGroups         = 500
+	// maxIDTokenAge is how far an ID token's issue time may be from now. A used token is remembered for
+	// twice as long, which allows for differences between the replicas' clocks.
+	maxIDTokenAge   = 5 * time.Minute
+	maxRecentLogins = 50 // per user, while their ID tokens are remembered
+	// sessionRetention is how long an OIDC user is kept after the last session has expired.
+	sessionRetention = 7 * 24 * time.Hour
+)
+
+// OIDC is the record of the OIDC provider and its group mappings.
+type OIDC struct {
+	// ID changes whenever names or groups may have another meaning, which ends all sessions.
+	ID string `json:"id"`
+	openid.Provider
+	UsernameClaim string                 `json:"usernameClaim"`
+	GroupsClaim   string                 `json:"groupsClaim"`
+	SessionTTL    time.Duration          `json:"sessionTTL"`
+	Groups        map[string]rbac.Grants `json:"groups,omitempty"`
+}
+
+// grantsOf returns a user's grants. o may be nil.
+func (o *OIDC) grantsOf(u *User) rbac.Grants {
+	if !IsOIDC(u.Name) || o == nil {
+		return u.Grants
+	}
+	var grants rbac.Grants
+	for _, group := range u.Groups {
+		if mapped := o.Groups[group]; mapped != nil {
+			grants = mergeGrants(grants, mapped, true)
+		}
+	}
+	return grants
+}
+
+// revoked reports whether t was revoked, or is a session of an earlier provider. o may be nil.
+func (o *OIDC) revoked(t Token) bool {
+	return t.Revoked || t.Provider != "" && (o == nil || o.ID != t.Provider)
+}
+
+func oidcNotConfigured() error {
+	return errcode.New(errcode.NotFound, "log in with `fairlead login URL --token-stdin`, or ask an admin to run `fairlead user oidc set`",
+		"this cluster has no OIDC provider")
+}
+
+// SetOIDC stores a provider after checking that it responds. It ignores config's ID and Groups.
+func (s *Service) SetOIDC(ctx context.Context, config OIDC) error {
+	config.UsernameClaim = cmp.Or(config.UsernameClaim, "email")
+	config.GroupsClaim = cmp.Or(config.GroupsClaim, "groups")
+	config.SessionTTL = cmp.Or(config.SessionTTL, defaultSessionTTL)
+	if config.SessionTTL < 0 || config.SessionTTL > maxSessionTTL {
+		return errcode.New(errcode.Invalid, "use a value such as --session-ttl 8h", "a session's lifetime must be positive and at most 24 hours")
+	}
+	if err := config.Check(ctx); err != nil {
+		return errcode.Wrap(errcode.Invalid, "check --issuer, --client-id and --ca-file; the control plane must be able to reach the provider", err)
+	}
+	return update(ctx, s, oidcRecord, func(old *OIDC) (*OIDC, error) {
+		config.ID, config.Groups = rand.Text(), nil
+		if old == nil {
+			return &config, nil
+		}
+		config.Groups = old.Groups
+		if old.Issuer == config.Issuer && old.ClientID == config.ClientID && old.UsernameClaim == config.UsernameClaim && old.GroupsClaim == config.GroupsClaim {
+			config.ID = old.ID
+		}
+		return &config, nil
+	})
+}
+
+// GetOIDC reads the configuration from the store.
+func (s *Service) GetOIDC(ctx context.Context) (*OIDC, error) {
+	config, _, _, err := records.Get[*OIDC](ctx, s.store, kind, oidcRecord)
+	if err == nil && config == nil {
+		err = oidcNotConfigured()
+	}
+	return config, err
+}
+
+// DeleteOIDC deletes the configuration, which ends all sessions.
+func (s *Service) DeleteOIDC(ctx context.Context) error {
+	return update(ctx, s, oidcRecord, func(old *OIDC) (*OIDC, error) {
+		if old == nil {
+			return nil, oidcNotConfigured()
+		}
+		return nil, nil
+	})
+}
+
+// SetGroup replaces or adds to a group's grants, and returns the result. A mapping without grants is
+// deleted.
+func (s *Service) SetGroup(ctx context.Context, group string, grants rbac.Grants, add bool) (result rbac.Grants, err error) {
+	if group == "" {
+		return nil, errcode.New(errcode.Invalid, "use a value of the provider's groups claim", "a group is required")
+	}
+	err = update(ctx, s, oidcRecord, func(config *OIDC) (*OIDC, error) {
+		if config == nil {
+			return nil, oidcNotConfigured()
+		}
+		old := config.Groups[group]
+		result = mergeGrants(old, grants, add)
+		switch {
+		case old == nil && result == nil:
+			return nil, errcode.New(errcode.NotFound, "run `fairlead user oidc show` to see the mappings", "group %q is not mapped", group)
+		case old == nil && len(config.Groups) >= maxGroups:
+			return nil, errcode.New(errcode.Exhausted, "remove one with `fairlead user oidc unmap`", "%d groups are mapped, which is the limit", maxGroups)
+		case result == nil:
+			delete(config.Groups, group)
+			return config, nil
+		case config.Groups == nil:
+			config.Groups = map[string]rbac.Grants{}
+		}
+		config.Groups[group] = result
+		return config, checkGrants(result)
+	})
+	return result, err
+}
+
+// CachedOIDC returns the configuration for anonymous clients, which must not be able to load the store.
+func (s *Service) CachedOIDC(ctx context.Context) (*OIDC, error) {
+	cache := s.Authenticator.cache
+	if _, config := cache.lookup(""); config != nil {
+		return config, nil
+	}
+	if err := cache.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	if _, config := cache.lookup(""); config != nil {
+		return config, nil
+	}
+	return nil, oidcNotConfigured()
+}
+
+// Login is a verified ID token that has not been exchanged yet.
+type Login struct {
+	// User is the name under which the session will act.
+	User string
+
+	groups  []string
+	idToken openid.IDToken
+	config  *OIDC
+}
+
+// VerifyLogin checks an ID token without reading the store.
+func (s *Service) VerifyLogin(ctx context.Context, rawIDToken string) (login Login, err error) {
+	defer func() {
+		if err != nil {
+			s.Authenticator.count("oidc", err)
+		}
+	}()
+	if login.config, err = s.CachedOIDC(ctx); err != nil {
+		return Login{}, err
+	}
+	login.idToken, err = s.verifier.Verify(ctx, login.config.Provider, rawIDToken)
+	switch {
+	case errors.Is(err, openid.ErrUnavailable):
+		return Login{}, errcode.Wrap(errcode.Unavailable, "retry later; existing sessions and tokens still work", err)
+	case errors.Is(err, openid.ErrExpired):
+		return Login{}, deny(ReasonTokenExpired, loginHint, "%w", err)
+	case errors.Is(err, openid.ErrWrongAudience):
+		return Login{}, deny(ReasonWrongAudience, loginHint, "%w", err)
+	case err != nil:
+		return Login{}, deny(ReasonTokenInvalid, loginHint, "%w", err)
+	case time.Since(login.idToken.IssuedAt).Abs() > maxIDTokenAge:
+		return Login{}, deny(ReasonTokenExpired, loginHint+", and check the clocks of the provider and the control plane",
+			"the ID token was issued at %s, more than %s from now", formatTime(login.idToken.IssuedAt), maxIDTokenAge)
+	}
+	if login.User, err = login.config.userName(login.idToken.Claims); err != nil {
+		return Login{}, err
+	}
+	login.groups = stringsOf(login.idToken.Claims[login.config.GroupsClaim])
+	if u := (&User{Name: login.User, Groups: login.groups}); len(login.config.grantsOf(u)) == 0 {
+		return Login{}, noGrantsError(u)
+	}
+	if u := s.Authenticator.cache.user(login.User); u != nil {
+		return login, u.checkUnused(login.idToken)
+	}
+	return login, nil
+}
+
+// StartSession exchanges a verified ID token for a session token.
+func (s *Service) StartSession(ctx context.Context, login Login) (Issued, error) {
+	issued := s.newToken(ctx, login.User, login.config.SessionTTL)
+	issued.CreatedBy, issued.Provider = login.User, login.config.ID
+	err := update(ctx, s, userPrefix+login.User, func(u *User) (*User, error) {
+		u = cmp.Or(u, &User{Name: login.User})
+		if err := u.checkUnused(login.idToken); err != nil {
+			return nil, err
+		}
+		u.UsedIDTokens = u.recentIDTokens()
+		u.UsedIDTokens[login.idToken.Digest] = login.idToken.IssuedAt
+		if active := u.activeTokens(issued.CreatedAt); len(active) >= maxSessions {
+			active[0].Revoked = true
+		}
+		u.Groups = login.groups
+		u.addToken(issued.Token)
+		return u, nil
+	})
+	s.Authenticator.count("oidc", err)
+	return issued, err
+}
+
+func (u *User) checkUnused(t openid.IDToken) error {
+	recent := u.recentIDTokens()
+	if _, used := recent[t.Digest]; used {
+		return deny(ReasonTokenReplayed, loginHint, "the ID token of %s has already been used", u.Name)
+	}
+	if len(recent) >= maxRecentLogins {
+		return errcode.New(errcode.Exhausted, "retry in a few minutes", "%s has logged in %d times in %s", u.Name, len(recent), 2*maxIDTokenAge)
+	}
+	return nil
+}
+
+func (u *User) recentIDTokens() map[string]time.Time {
+	recent := map[string]time.Time{}
+	maps.Copy(recent, u.UsedIDTokens)
+	maps.DeleteFunc(recent, func(_ string, issued time.Time) bool { return time.Since(issued) > 2*maxIDTokenAge })
+	return recent
+}
+
+// Names are limited to ASCII without spaces, so that one cannot be made to look like another.
+var oidcNamePattern = regexp.MustCompile(`^[!-~]{1,255}$`)
+
+func (o *OIDC) userName(claims map[string]any) (string, error) {
+	name, _ := claims[o.UsernameClaim].(string)
+	if !oidcNamePattern.MatchString(name) {
+		return "", deny(ReasonClaimInvalid, "ask an admin to check --username-claim and --scope of `fairlead user oidc set`",
+			"the ID token's claim %q is missing, or is not 1 to 255 ASCII characters without spaces", o.UsernameClaim)
+	}
+	if o.UsernameClaim == "email" {
+		// Some providers send the claim as a string.
+		if verified := claims["email_verified"]; verified != true && verified != "true" {
+			return "", deny(ReasonEmailUnverified, "verify the address with the provider, then log in again", "the provider has not verified the address %s", name)
+		}
+		name = strings.ToLower(name)
+	}
+	return OIDCPrefix + name, nil
+}
+
+// stringsOf returns the sorted values of a claim that is a string or a list of strings.
+func stringsOf(claim any) (values []string) {
+	list, ok := claim.([]any)
+	if !ok {
+		list = []any{claim}
+	}
+	for _, v := range list {
+		if s, ok := v.(string); ok {
+			values = append(values, s)
+		}
+	}
+	slices.Sort(values)
+	return values
+}
+
+func noGrantsError(u *User) error {
+	return deny(ReasonNoGrants, "ask an admin to run `fairlead user oidc map GROUP --role ROLE`",
+		"%s has no role: none of the groups %q is mapped", u.Name, u.Groups[:min(len(u.Groups), 20)])
+}
+
+// DeleteExpiredSessions deletes the OIDC users whose sessions all expired long ago.
+func (s *Service) DeleteExpiredSessions(ctx context.Context) error {
+	docs, _, err := s.store.List(ctx, store.Query{Kind: kind, Prefix: userPrefix + OIDCPrefix})
+	if err != nil {
+		return err
+	}
+	var tx records.Tx
+	for _, d := range docs {
+		u := decode[User](d, s.Authenticator.cache.log)
+		if u == nil || !slices.ContainsFunc(u.Tokens, func(t Token) bool { return time.Since(t.ExpiresAt) < sessionRetention }) {
+			tx.Delete(kind, d.Name, d.Version)
+		}
+	}
+	return tx.Commit(ctx, s.store)
+}

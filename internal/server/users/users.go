@@ -1,0 +1,375 @@
+// Package users stores users, their bearer tokens and the OIDC provider, and authenticates requests
+// from a cache of those records. A user and its tokens are one record, so every change is one commit.
+package users
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/openid"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// All records have one kind, so that one query returns a consistent snapshot.
+const (
+	kind           = "authentication"
+	userPrefix     = "user/"
+	operatorPrefix = "operator/" // names that operator credentials use
+	oidcRecord     = "oidc"
+)
+
+// OIDCPrefix begins the name of every OIDC user. No other name can contain a colon.
+const OIDCPrefix = "oidc:"
+
+const (
+	defaultTokenTTL = 30 * 24 * time.Hour
+	maxTokenTTL     = 366 * 24 * time.Hour
+	maxActiveTokens = 20 // per user
+	// maxEndedTokens is how many expired or revoked tokens are kept per user, to explain denials.
+	maxEndedTokens = 20
+	maxGrantScopes = 200 // grants, patterns and owners of one user or group
+	commitTimeout  = 30 * time.Second
+)
+
+// User is the record of a local or OIDC user.
+type User struct {
+	Name   string      `json:"name"`
+	Grants rbac.Grants `json:"grants,omitempty"` // an OIDC user's are derived from Groups
+	Tokens []Token     `json:"tokens"`           // oldest first
+	Groups []string    `json:"groups,omitempty"`
+	// UsedIDTokens maps the digests of recently exchanged ID tokens to the times they were issued.
+	UsedIDTokens map[string]time.Time `json:"usedIDTokens,omitempty"`
+}
+
+// Token is the stored form of a bearer token. It can verify the token but not reconstruct it.
+type Token struct {
+	ID          string    `json:"id"`
+	SecretHash  string    `json:"secretHash"`
+	Description string    `json:"description,omitempty"`
+	CreatedBy   string    `json:"createdBy"`
+	CreatedAt   time.Time `json:"createdAt"`
+	ExpiresAt   time.Time `json:"expiresAt"`
+	Revoked     bool      `json:"revoked,omitempty"`
+	// Provider is, for an OIDC session, the ID of the configuration under which it began.
+	Provider string `json:"provider,omitempty"`
+}
+
+// Active reports whether the token is neither revoked nor expired.
+func (t Token) Active(now time.Time) bool { return !t.Revoked && now.Before(t.ExpiresAt) }
+
+// Issued is a new token with its secret.
+type Issued struct {
+	Token
+	User   string
+	Secret identity.UserToken
+}
+
+// IsOIDC reports whether name is that of an OIDC user.
+func IsOIDC(name string) bool { return strings.HasPrefix(name, OIDCPrefix) }
+
+// CA identifies the cluster.
+type CA interface {
+	Fingerprint() string
+	TrustDomain() string
+}
+
+// Service manages users. Its methods read the authenticated caller from the context.
+type Service struct {
+	// Authenticator verifies tokens. It must be running for logins to succeed.
+	Authenticator *Authenticator
+
+	store    store.Store
+	ca       CA
+	verifier openid.Verifier
+}
+
+// New returns a Service for the users in st.
+func New(st store.Store, ca CA, log *slog.Logger) *Service {
+	return &Service{Authenticator: newAuthenticator(st, ca, log), store: st, ca: ca}
+}
+
+var (
+	namePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,62}$`)
+	// An operator credential that replaces a revoked one has a numeric suffix.
+	replacementSuffix = regexp.MustCompile(`-[0-9]+$`)
+)
+
+// ReserveOperatorName prevents the creation of a user with the name of a replica's operator credential.
+// It returns an error if there already is such a user.
+func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
+	name = strings.ToLower(name)
+	_, _, reserved, err := records.Get[struct{}](ctx, s.store, kind, operatorPrefix+name)
+	if reserved || err != nil {
+		return err
+	}
+	var tx records.Tx
+	tx.Put(kind, operatorPrefix+name, 0, struct{}{})
+	tx.RequireVersion(kind, userPrefix+name, 0)
+	err = tx.Commit(ctx, s.store)
+	switch conflict := store.AsConflict(err); {
+	case conflict == nil:
+		return err
+	case conflict.Key.Name == userPrefix+name:
+		return fmt.Errorf("a user is also named %s: remove that user, or run the control plane under another account", name)
+	}
+	return nil // another replica reserved it
+}
+
+// Create creates a local user and its first token. A zero ttl selects the default.
+func (s *Service) Create(ctx context.Context, name string, grants rbac.Grants, ttl time.Duration) (Issued, error) {
+	if !namePattern.MatchString(name) {
+		return Issued{}, errcode.New(errcode.Invalid, "use 1 to 63 lowercase letters, digits, dots, dashes or underscores, starting with a letter or digit",
+			"invalid user name %q", name)
+	}
+	if err := cmp.Or(checkGrants(grants), checkTTL(ttl)); err != nil {
+		return Issued{}, err
+	}
+	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
+	var tx records.Tx
+	tx.Put(kind, userPrefix+name, 0, User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
+	for _, operator := range slices.Compact([]string{name, replacementSuffix.ReplaceAllString(name, "")}) {
+		tx.RequireVersion(kind, operatorPrefix+operator, 0)
+	}
+	err := s.commit(ctx, &tx)
+	switch conflict := store.AsConflict(err); {
+	case conflict == nil:
+		return issued, err
+	case conflict.Key.Name == userPrefix+name:
+		return Issued{}, errcode.New(errcode.Exists,
+			fmt.Sprintf("change its role with `fairlead user update %s`, or create a token with `fairlead user token create %[1]s`", name),
+			"user %s already exists", name)
+	}
+	return Issued{}, errcode.New(errcode.Exists, "choose another name, so that the audit log distinguishes the two",
+		"the name %s is reserved for the operator credential, which is named after the account that runs the control plane", name)
+}
+
+// SetGrants replaces or adds to a local user's grants, and returns the result.
+func (s *Service) SetGrants(ctx context.Context, name string, grants rbac.Grants, add bool) (result rbac.Grants, err error) {
+	if IsOIDC(name) {
+		return nil, errcode.New(errcode.Invalid, "use `fairlead user oidc map GROUP`", "the roles of %s come from its groups", name)
+	}
+	err = s.updateUser(ctx, name, func(u *User) error {
+		u.Grants = mergeGrants(u.Grants, grants, add)
+		result = u.Grants
+		return checkGrants(result)
+	})
+	return result, err
+}
+
+// Delete deletes a local user. For an OIDC user it revokes all sessions, and keeps the record so that
+// used ID tokens still cannot be replayed.
+func (s *Service) Delete(ctx context.Context, name string) error {
+	if IsOIDC(name) {
+		return s.updateUser(ctx, name, func(u *User) error {
+			for i := range u.Tokens {
+				u.Tokens[i].Revoked = true
+			}
+			return nil
+		})
+	}
+	return update(ctx, s, userPrefix+name, func(u *User) (*User, error) {
+		if u == nil {
+			return nil, userNotFound(name)
+		}
+		return nil, nil
+	})
+}
+
+// List returns all users, or only the named one, with the grants that they currently have.
+func (s *Service) List(ctx context.Context, name string) ([]User, error) {
+	all, err := records.List[User](ctx, s.store, kind, userPrefix+name)
+	if err != nil {
+		return nil, err
+	}
+	if name != "" {
+		if all = slices.DeleteFunc(all, func(u User) bool { return u.Name != name }); len(all) == 0 {
+			return nil, userNotFound(name)
+		}
+	}
+	config, _, _, err := records.Get[*OIDC](ctx, s.store, kind, oidcRecord)
+	for i := range all {
+		u := &all[i]
+		u.Grants = config.grantsOf(u)
+		for j, t := range u.Tokens {
+			u.Tokens[j].Revoked = config.revoked(t)
+		}
+	}
+	return all, err
+}
+
+// CreateToken creates another token for a local user. A zero ttl selects the default.
+func (s *Service) CreateToken(ctx context.Context, name, description string, ttl time.Duration) (Issued, error) {
+	if IsOIDC(name) {
+		return Issued{}, errcode.New(errcode.Invalid, "create a user for the automated system with `fairlead user add`",
+			"%s logs in with OIDC and cannot have other tokens", name)
+	}
+	if err := checkTTL(ttl); err != nil {
+		return Issued{}, err
+	}
+	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
+	issued.Description = description
+	if caller := identity.PeerFromContext(ctx); caller.User != nil && caller.ID.Name == name && issued.ExpiresAt.After(caller.NotAfter) {
+		return Issued{}, withReason(ReasonLifetimeExceeded, errcode.New(errcode.Forbidden, "use a shorter --expires, or ask another admin",
+			"a token that you create for yourself cannot outlive your current one, which expires at %s", formatTime(caller.NotAfter)))
+	}
+	return issued, s.updateUser(ctx, name, func(u *User) error {
+		if len(u.activeTokens(issued.CreatedAt)) >= maxActiveTokens {
+			return errcode.New(errcode.Exhausted, "revoke one; see `fairlead user token list "+name+"`",
+				"user %s has %d active tokens, which is the limit", name, maxActiveTokens)
+		}
+		u.addToken(issued.Token)
+		return nil
+	})
+}
+
+// RevokeToken revokes one token or session.
+func (s *Service) RevokeToken(ctx context.Context, name, id string) error {
+	return s.updateUser(ctx, name, func(u *User) error {
+		t := u.token(id)
+		if t == nil {
+			return errcode.New(errcode.NotFound, "run `fairlead user token list "+name+"` to see the IDs", "user %s has no token with that ID", name)
+		}
+		t.Revoked = true
+		return nil
+	})
+}
+
+func (s *Service) newToken(ctx context.Context, user string, ttl time.Duration) Issued {
+	secret, now := identity.NewUserToken(s.ca.Fingerprint()), time.Now().UTC()
+	return Issued{User: user, Secret: secret, Token: Token{
+		ID: secret.ID(), SecretHash: secret.Hash(), CreatedBy: identity.PeerFromContext(ctx).ID.Name, CreatedAt: now, ExpiresAt: now.Add(ttl),
+	}}
+}
+
+func (u *User) token(id string) *Token {
+	if i := slices.IndexFunc(u.Tokens, func(t Token) bool { return t.ID == id }); i >= 0 {
+		return &u.Tokens[i]
+	}
+	return nil
+}
+
+func (u *User) activeTokens(now time.Time) (active []*Token) {
+	for i, t := range u.Tokens {
+		if t.Active(now) {
+			active = append(active, &u.Tokens[i])
+		}
+	}
+	return active
+}
+
+// addToken appends t, and drops the oldest ended tokens beyond maxEndedTokens.
+func (u *User) addToken(t Token) {
+	excess := len(u.Tokens) - len(u.activeTokens(t.CreatedAt)) - maxEndedTokens
+	u.Tokens = append(slices.DeleteFunc(u.Tokens, func(old Token) bool {
+		if old.Active(t.CreatedAt) {
+			return false
+		}
+		excess--
+		return excess >= 0
+	}), t)
+}
+
+func (s *Service) updateUser(ctx context.Context, name string, change func(*User) error) error {
+	return update(ctx, s, userPrefix+name, func(u *User) (*User, error) {
+		if u == nil {
+			return nil, userNotFound(name)
+		}
+		return u, change(u)
+	})
+}
+
+// update replaces a record with the result of change, and retries after a concurrent write. nil
+// stands for a record that does not exist.
+func update[T any](ctx context.Context, s *Service, name string, change func(*T) (*T, error)) error {
+	for attempt := 1; ; attempt++ {
+		value, version, _, err := records.Get[*T](ctx, s.store, kind, name)
+		if err != nil {
+			return err
+		}
+		if value, err = change(value); err != nil {
+			return err
+		}
+		var tx records.Tx
+		if value == nil {
+			tx.Delete(kind, name, version)
+		} else {
+			tx.Put(kind, name, version, value)
+		}
+		if err := s.commit(ctx, &tx); store.AsConflict(err) == nil || attempt == 10 {
+			return err
+		}
+	}
+}
+
+// commit applies tx, and waits until this replica enforces it.
+func (s *Service) commit(ctx context.Context, tx *records.Tx) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	// Callers that revoke their own token cancel ctx with this very commit.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
+	defer cancel()
+	if err := tx.Commit(ctx, s.store); err != nil {
+		return err
+	}
+	s.Authenticator.cache.awaitOwnWrite(ctx, tx.Sequence)
+	return nil
+}
+
+func mergeGrants(old, grants rbac.Grants, add bool) rbac.Grants {
+	var merged rbac.Grants
+	if add {
+		merged = slices.Clone(old)
+	}
+	for _, g := range grants {
+		if !slices.ContainsFunc(merged, func(other rbac.Grant) bool { return equalGrant(g, other) }) {
+			merged = append(merged, g)
+		}
+	}
+	return merged
+}
+
+func equalGrant(a, b rbac.Grant) bool {
+	return a.Role == b.Role && slices.Equal(a.Services, b.Services) && slices.Equal(a.Owners, b.Owners)
+}
+
+func checkGrants(grants rbac.Grants) error {
+	if len(grants) == 0 {
+		return errcode.Wrap(errcode.Invalid, "use --role", errors.New("at least one role is required"))
+	}
+	scopes := 0
+	for _, g := range grants {
+		if err := g.Validate(); err != nil {
+			return errcode.Wrap(errcode.Invalid, "", err)
+		}
+		scopes += max(1, len(g.Services)+len(g.Owners))
+	}
+	if scopes > maxGrantScopes {
+		return errcode.New(errcode.Invalid, "use a pattern such as payments-*, or an owner", "%d scopes exceed the limit of %d", scopes, maxGrantScopes)
+	}
+	return nil
+}
+
+func checkTTL(ttl time.Duration) error {
+	if ttl < 0 || ttl > maxTokenTTL {
+		return errcode.New(errcode.Invalid, "use a value such as --expires 90d", "a token's lifetime must be positive and at most 366 days")
+	}
+	return nil
+}
+
+func userNotFound(name string) error {
+	return errcode.New(errcode.NotFound, "run `fairlead user list` to see all users", "user %s not found", name)
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
