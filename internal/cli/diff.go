@@ -79,7 +79,7 @@ func (inv *invocation) compareSecrets(cl *client, name string, base, requested *
 	keepsTemplate := t.Metadata.Name == "" && t.Equal(servicepb.TemplateFromProto(base))
 	for _, ref := range t.Secrets {
 		resp, err := cl.secrets.GetSecret(inv.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: ref.Name}))
-		if err = apiError(err); errors.Is(err, errcode.NotFound) {
+		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {
 			continue
 		} else if err != nil {
 			return nil, err

@@ -9,6 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 // checkReferences warns about each secret and revision that the services need and that does not exist,
@@ -32,6 +33,9 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 			fmt.Fprintln(c.env.Stderr, "warning:", s.Name, sanitize(fmt.Sprintf(format, args...)))
 		}
 		for _, ref := range s.secretRefs() {
+			if stored[ref.Name] == nil && isHiddenSecret(c, cl, ref.Name) {
+				continue // the server decides whether the service may use it
+			}
 			namespace := cmp.Or(set.secrets[ref.Name].Namespace, stored[ref.Name].GetNamespace(), service.DefaultNamespace)
 			if namespace != service.DefaultNamespace && namespace != s.Namespace() {
 				warn("uses secret %s of another namespace, %s", ref.Name, namespace)
@@ -49,6 +53,12 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 		}
 	}
 	return complete, nil
+}
+
+// isHiddenSecret reports whether the user lacks the permission to know if a secret exists.
+func isHiddenSecret(c *invocation, cl *client, name string) bool {
+	_, err := cl.secrets.GetSecret(c.ctx, connect.NewRequest(&fairleadv1.GetSecretRequest{Name: name}))
+	return errcode.HasReason(apiError(err), errcode.ReasonPermissionDenied)
 }
 
 // secretRefs returns the service's references to secrets, including its pull secret.

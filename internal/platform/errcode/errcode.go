@@ -114,5 +114,8 @@ func asError(err error) *Error {
 // ReasonRevoked is the Reason of a Forbidden error when the caller's identity has been revoked.
 const ReasonRevoked = "IdentityRevoked"
 
+// ReasonPermissionDenied is the Reason of a Forbidden error when a user's roles lack a permission.
+const ReasonPermissionDenied = "PermissionDenied"
+
 // HasReason reports whether a local or remote error has the given Reason.
 func HasReason(err error, reason string) bool { return err != nil && asError(err).Reason == reason }

@@ -192,6 +192,8 @@ type API struct {
 	discovery *discoveryAPI
 	identity  *identityAPI
 	log       *slog.Logger
+
+	authorizer authorizer
 }
 
 // New builds the handlers.
@@ -200,7 +202,7 @@ func New(c Config) *API {
 	if c.OnDenied == nil {
 		c.OnDenied = func(error) {}
 	}
-	a := &API{log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
+	a := &API{authorizer: authorizer{c.Store}, log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
 		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
@@ -260,7 +262,7 @@ func New(c Config) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{log: a.log}),
+		connect.WithInterceptors(interceptor{log: a.log}, a.authorizer),
 		connect.WithReadMaxBytes(8 << 20),
 		connect.WithCodec(strictJSON{"json"}),
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),

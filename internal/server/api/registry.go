@@ -66,7 +66,7 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 
 // allowedService returns the service for which id may register instances, or "" for any service.
 func allowedService(id identity.ID) string {
-	if id.Role == identity.Operator {
+	if id.Role == identity.Operator || id.Role == identity.User { // a user's grants have been checked
 		return ""
 	}
 	return id.Name

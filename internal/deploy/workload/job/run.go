@@ -2,6 +2,7 @@ package job
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -143,6 +144,11 @@ func OwnerOf(runKey string) string {
 	name, _, _ := strings.Cut(runKey, "/")
 	return name
 }
+
+var runNamePattern = regexp.MustCompile(`.-(\d{5,}|\d{8}t\d{6})$`)
+
+// IsRunName reports whether [NewRun] could have chosen name.
+func IsRunName(name string) bool { return runNamePattern.MatchString(name) }
 
 // JobOf returns the job to which a run with the given name would belong.
 func JobOf(runName string) string { return runName[:max(strings.LastIndexByte(runName, '-'), 0)] }

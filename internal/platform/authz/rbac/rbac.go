@@ -4,6 +4,7 @@
 package rbac
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path"
@@ -81,7 +82,7 @@ func (r Role) Has(p Permission) bool {
 type Grant struct {
 	Role Role `json:"role"`
 	// Services are names in which * matches any sequence of characters. They also match the names of
-	// jobs, queues and secrets.
+	// jobs, queues, secrets and volumes.
 	Services []string `json:"services,omitempty"`
 	// Owners are compared with the owner in a service's policy.
 	Owners []string `json:"owners,omitempty"`
@@ -123,7 +124,7 @@ func (g Grant) String() string {
 	return string(g.Role) + " for " + strings.Join(scopes, ", ")
 }
 
-// Object is a service, job, queue or secret. The zero Object is the cluster as a whole.
+// Object is a service, job, queue, secret or volume. The zero Object is the cluster as a whole.
 type Object struct{ Name, Owner string }
 
 func (g Grant) covers(o Object) bool {
@@ -147,4 +148,17 @@ func (gs Grants) Allow(p Permission, o Object) bool {
 // AllowAny reports whether a grant gives p, regardless of its scope.
 func (gs Grants) AllowAny(p Permission) bool {
 	return slices.ContainsFunc(gs, func(g Grant) bool { return g.Role.Has(p) })
+}
+
+// AllowByOwner reports whether a grant gives p for the services of some owner.
+func (gs Grants) AllowByOwner(p Permission) bool {
+	return slices.ContainsFunc(gs, func(g Grant) bool { return g.Role.Has(p) && len(g.Owners) > 0 })
+}
+
+func (gs Grants) String() string {
+	var all []string
+	for _, g := range gs {
+		all = append(all, g.String())
+	}
+	return cmp.Or(strings.Join(all, "; "), "no role")
 }

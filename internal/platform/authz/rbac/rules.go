@@ -1,6 +1,10 @@
 package rbac
 
-import "strings"
+import (
+	"maps"
+	"slices"
+	"strings"
+)
 
 // Scope selects the grants that can satisfy a rule.
 type Scope int
@@ -47,6 +51,9 @@ func RuleFor(procedure string) (Rule, bool) {
 	return r, ok && found
 }
 
+// Procedures returns the sorted names of the RPCs that have a rule, such as "JobAPIService/GetJob".
+func Procedures() []string { return slices.Sorted(maps.Keys(rules)) }
+
 func read(p Permission, field string) Rule  { return Rule{p, ObjectScope, field, AuditNone} }
 func write(p Permission, field string) Rule { return Rule{p, ObjectScope, field, AuditCalls} }
 func list(p Permission) Rule                { return Rule{p, FilteredScope, "", AuditNone} }
@@ -83,7 +90,7 @@ var rules = map[string]Rule{
 	"JobAPIService/DeleteJob":     write(DeployServices, "job"),
 	"JobAPIService/RunJob":        write(DeployServices, "job"),
 	"JobAPIService/GetRun":        read(ReadServices, "run"),
-	"JobAPIService/ListRuns":      {Permission: ReadServices, Scope: FilteredScope, Field: "job"},
+	"JobAPIService/ListRuns":      read(ReadServices, "job"),
 	"JobAPIService/CancelRun":     write(DeployServices, "run"),
 	"JobAPIService/StreamRunLogs": read(ReadLogs, "run"),
 
@@ -111,7 +118,6 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/ListFlaps":          read(ReadServices, "service"),
 	"DiscoveryAPIService/DiffRuntime":        readCluster(ReadCluster),
 	"DiscoveryAPIService/TestContract":       read(ReadServices, "service"),
-	"DiscoveryAPIService/SetStaticService":   write(DeployServices, "service"),
 	"DiscoveryAPIService/ListStaticServices": list(ReadServices),
 	"DiscoveryAPIService/GetPolicy":          read(ReadServices, "service"),
 	"DiscoveryAPIService/SetPolicy":          write(DeployServices, "service"),
@@ -123,6 +129,9 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/StartDrill":         writeCluster(OperateCluster),
 	"DiscoveryAPIService/GetDrill":           readCluster(ReadCluster),
 	"DiscoveryAPIService/StopDrill":          writeCluster(OperateCluster),
+
+	// Static endpoints can be any address, including those of other teams' instances.
+	"DiscoveryAPIService/SetStaticService": {OperateCluster, ClusterScope, "service", AuditCalls},
 
 	"ExposureAPIService/Expose":        write(DeployServices, "service"),
 	"ExposureAPIService/Unexpose":      write(DeployServices, "service"),

@@ -5,6 +5,7 @@ package rpcauth
 import (
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -151,21 +152,32 @@ func hasRule(procedure string) bool {
 	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.matchesProcedure(procedure) })
 }
 
-// allowedPathsHint returns an error hint listing the RPC paths that subject may call on socket.
-func allowedPathsHint(socket Socket, subject Subject) string {
+// allowedPathsHint returns an error hint listing the RPC paths that subject may call on socket. It
+// lists each method of the service that the unknown procedure names.
+func allowedPathsHint(socket Socket, subject Subject, unknown string) string {
 	var paths []string
 	for _, r := range Rules() {
 		if r.Subject != subject || r.Socket != socket {
 			continue
 		}
 		for _, p := range r.Procedures {
-			paths = append(paths, "/"+strings.Replace(p, "/*", "/METHOD", 1))
+			if p != UserAPI {
+				paths = append(paths, "/"+strings.Replace(p, "/*", "/METHOD", 1))
+				continue
+			}
+			for _, name := range rbac.Procedures() {
+				if service := "/fairlead.v1." + path.Dir(name); service == path.Dir(unknown) {
+					paths = append(paths, "/fairlead.v1."+name)
+				} else {
+					paths = append(paths, service+"/METHOD")
+				}
+			}
 		}
 	}
 	if len(paths) == 0 {
 		return ""
 	}
-	return "available paths are " + strings.Join(paths, " and ")
+	return "available paths are " + strings.Join(slices.Compact(paths), ", ")
 }
 
 func (r Rule) matchesProcedure(procedure string) bool {

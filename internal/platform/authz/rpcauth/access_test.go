@@ -144,7 +144,7 @@ func checkAuthorize(t *testing.T, err error, allow bool, subject Subject, socket
 }
 
 func TestRules_CoverEveryProcedure(t *testing.T) {
-	known := map[string]bool{}
+	known := map[string]bool{UserAPI: true}
 	for service, methods := range procedures() {
 		known[service+"/*"] = true
 		for _, m := range methods {

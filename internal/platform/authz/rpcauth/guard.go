@@ -199,7 +199,7 @@ func (g Guard) authorize(procedure string, p identity.Peer) error {
 		return errcode.Wrap(errcode.Unauthenticated, forbidden.Hint(), err)
 	}
 	if !hasRule(procedure) {
-		return errcode.New(errcode.NotFound, allowedPathsHint(g.Socket, forbidden.Subject), "unknown API path %q", procedure)
+		return errcode.New(errcode.NotFound, allowedPathsHint(g.Socket, forbidden.Subject, procedure), "unknown API path %q", procedure)
 	}
 	return errcode.Wrap(errcode.Forbidden, forbidden.Hint(), err)
 }

@@ -1,0 +1,232 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// streamRecheckInterval limits how long a stream continues after its service gets another owner.
+const streamRecheckInterval = time.Second
+
+// authorizer is an interceptor that enforces the rules of package rbac on users. Other peers are
+// administrators or are limited to the RPCs of their role, so it lets their calls through.
+type authorizer struct{ store store.Store }
+
+func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		rule, ok := rbac.RuleFor(req.Spec().Procedure)
+		if !ok || identity.PeerFromContext(ctx).User == nil {
+			return next(ctx, req)
+		}
+		user := newPermissions(ctx, a.store)
+		if err := user.authorize(ctx, rule, req.Any()); err != nil {
+			return nil, err
+		}
+		resp, err := next(ctx, req)
+		if err != nil || rule.Scope != rbac.FilteredScope {
+			return resp, err
+		}
+		return resp, user.filter(ctx, rule.Permission, resp.Any().(proto.Message).ProtoReflect())
+	}
+}
+
+func (a authorizer) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		rule, ok := rbac.RuleFor(conn.Spec().Procedure)
+		if !ok || identity.PeerFromContext(ctx).User == nil {
+			return next(ctx, conn)
+		}
+		if err := newPermissions(ctx, a.store).checkRole(rule.Permission); err != nil {
+			return err
+		}
+		return next(ctx, &authorizedStream{StreamingHandlerConn: conn, authorize: func(request any) error {
+			return newPermissions(ctx, a.store).authorize(ctx, rule, request)
+		}})
+	}
+}
+
+func (a authorizer) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+// authorizedStream authorizes each request of a stream, and the latest one again while it sends.
+type authorizedStream struct {
+	connect.StreamingHandlerConn
+	authorize func(request any) error
+	request   any
+	checkedAt time.Time
+}
+
+func (s *authorizedStream) Receive(m any) error {
+	if err := s.StreamingHandlerConn.Receive(m); err != nil {
+		return err
+	}
+	s.request, s.checkedAt = m, time.Now()
+	return s.authorize(m)
+}
+
+func (s *authorizedStream) Send(m any) error {
+	if time.Since(s.checkedAt) >= streamRecheckInterval {
+		if err := s.authorize(s.request); err != nil {
+			return err
+		}
+		s.checkedAt = time.Now()
+	}
+	return s.StreamingHandlerConn.Send(m)
+}
+
+// permissions evaluates one caller's grants during one request. It is not safe for concurrent use.
+type permissions struct {
+	store  store.Store
+	name   string
+	grants rbac.Grants
+	owners map[string]string // by service; filled on demand
+}
+
+func newPermissions(ctx context.Context, st store.Store) *permissions {
+	peer := identity.PeerFromContext(ctx)
+	return &permissions{store: st, name: peer.ID.Name, grants: peer.Grants(), owners: map[string]string{}}
+}
+
+// authorize returns an [errcode.Forbidden] error unless the caller may send the request.
+func (p *permissions) authorize(ctx context.Context, rule rbac.Rule, request any) error {
+	name := stringField(request, rule.Field)
+	var err error
+	switch {
+	case rule.Scope == rbac.ClusterScope:
+		err = p.check(ctx, rule.Permission, "")
+	case rule.Scope != rbac.ObjectScope && name == "":
+		err = p.checkRole(rule.Permission)
+	case rule.Field == "run":
+		err = p.checkRun(ctx, rule.Permission, name)
+	default:
+		err = p.check(ctx, rule.Permission, name)
+	}
+	if _, ok := request.(*fairleadv1.WatchDeploymentRequest); ok && err != nil && p.grants.AllowAny(rule.Permission) {
+		// A deleted service has no owner, but its owner must receive the result of the deletion.
+		if source, lookupErr := ownership.Owner(ctx, p.store, name); lookupErr == nil && source == "" {
+			return nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return p.checkContents(ctx, request)
+}
+
+// allows reports whether the caller has a permission for the named object, or for the whole cluster
+// if name is empty. It reads the store only if the answer depends on the object's owner.
+func (p *permissions) allows(ctx context.Context, permission rbac.Permission, name string) (bool, error) {
+	name, _, _ = strings.Cut(name, "/") // a job's queues are named JOB/NAME
+	if p.grants.Allow(permission, rbac.Object{Name: name}) {
+		return true, nil
+	}
+	if !p.grants.AllowByOwner(permission) || (store.Key{Kind: engine.KindPolicy, Name: name}).Validate() != nil {
+		return false, nil
+	}
+	owner, ok := p.owners[name]
+	if !ok {
+		policy, _, _, err := records.Get[struct{ Owner string }](ctx, p.store, engine.KindPolicy, name)
+		if err != nil {
+			return false, err
+		}
+		owner, p.owners[name] = policy.Owner, policy.Owner
+	}
+	return p.grants.Allow(permission, rbac.Object{Name: name, Owner: owner}), nil
+}
+
+func (p *permissions) check(ctx context.Context, permission rbac.Permission, name string) error {
+	if ok, err := p.allows(ctx, permission, name); ok || err != nil {
+		return err
+	}
+	if name == "" {
+		return p.denied(permission, "for the whole cluster")
+	}
+	return p.denied(permission, "for "+name)
+}
+
+// checkRole returns an error unless the caller has the permission for at least some objects.
+func (p *permissions) checkRole(permission rbac.Permission) error {
+	if p.grants.AllowAny(permission) {
+		return nil
+	}
+	return p.denied(permission, "for any service")
+}
+
+// checkRun checks the job to which name refers. The name may be that of a job or of a run.
+func (p *permissions) checkRun(ctx context.Context, permission rbac.Permission, name string) error {
+	if !job.IsRunName(name) {
+		return p.check(ctx, permission, name)
+	}
+	if err := p.check(ctx, permission, job.JobOf(name)); err != nil {
+		return err
+	}
+	// A job with this name takes precedence over the run.
+	if source, err := ownership.Owner(ctx, p.store, name); err != nil || source != ownership.Job {
+		return err
+	}
+	return p.check(ctx, permission, name)
+}
+
+func (p *permissions) denied(permission rbac.Permission, scope string) *errcode.Error {
+	hint := fmt.Sprintf("ask an administrator for the %s role; you have: %s", permission.LowestRole(), p.grants)
+	err := errcode.New(errcode.Forbidden, hint, "%s does not have the permission %s %s", p.name, permission, scope)
+	err.Reason = errcode.ReasonPermissionDenied
+	return err
+}
+
+// filter removes from the lists in response the items that the caller may not see. An item belongs to
+// the object in its service or name field, and otherwise to the cluster.
+func (p *permissions) filter(ctx context.Context, permission rbac.Permission, response protoreflect.Message) (err error) {
+	response.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		if !field.IsList() || field.Message() == nil {
+			return true
+		}
+		nameField := "service"
+		if field.Message().Fields().ByName("service") == nil {
+			nameField = "name"
+		}
+		items, kept := value.List(), 0
+		for i := range items.Len() {
+			var visible bool
+			if visible, err = p.allows(ctx, permission, stringField(items.Get(i).Message().Interface(), nameField)); err != nil {
+				return false
+			} else if visible {
+				items.Set(kept, items.Get(i))
+				kept++
+			}
+		}
+		items.Truncate(kept)
+		return true
+	})
+	return err
+}
+
+// stringField returns the named field of a protobuf message, or "" if there is no such field.
+func stringField(message any, name string) string {
+	m, ok := message.(proto.Message)
+	if !ok {
+		return ""
+	}
+	field := m.ProtoReflect().Descriptor().Fields().ByName(protoreflect.Name(name))
+	if field == nil {
+		return ""
+	}
+	return m.ProtoReflect().Get(field).String()
+}

@@ -1,0 +1,213 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+)
+
+var (
+	payDeployer    = rbac.Grant{Role: rbac.Deployer, Services: []string{"pay-*", "report"}}
+	searchDeployer = rbac.Grant{Role: rbac.Deployer, Owners: []string{"search"}}
+)
+
+func asUser(ctx context.Context, grants ...rbac.Grant) context.Context {
+	return identity.ContextWithPeer(ctx, identity.Peer{ID: identity.ID{Role: identity.User, Name: "bob"}, User: &identity.UserInfo{Grants: grants}})
+}
+
+func (w *fixture) setOwner(name, owner string) {
+	p := policy.DefaultPolicy()
+	p.Owner = owner
+	w.put(engine.KindPolicy, name, p)
+}
+
+func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	shared := service.Template{
+		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
+		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}}},
+	}
+	w.put(service.KindDesired, "pay-api", service.Desired{Generation: 3, Template: shared})
+	w.put(service.KindDesired, "pay-old", service.Desired{Generation: 3, Template: shared, Deleted: true})
+	w.put(job.KindJob, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
+	w.setSource("report-00007", ownership.Job)
+	w.setSource("web", ownership.Host)
+	w.setOwner("index", "search")
+
+	const allowed, denied = true, false
+	deploy := func(name, generation, template string) string {
+		return `{"service": "` + name + `", "expectedGeneration": ` + generation + `, "template": ` + template + `}`
+	}
+	for _, tc := range []struct {
+		grant           rbac.Grant
+		method, request string
+		want            bool
+	}{
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "pay-key"}], "queue": "pay-q"}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"secrets": [{"name": "db", "key": "user"}]}`), denied},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "pullSecret": "registry"}}`), denied},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"container": {"image": "a", "volumes": [{"name": "media"}]}}`), denied},
+		{payDeployer, "Deploy", deploy("pay-new", "0", `{"queue": "orders"}`), denied},
+		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"secrets": [{"name": "db"}]}}}`, denied},
+
+		// A deploy may keep what an administrator attached, but not extend it.
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "key": "user", "env": "U"}], "queue": "orders"}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "pullSecret": "registry", "volumes": [{"name": "media", "readOnly": true}]}}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "key": "password"}]}`), denied},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "db", "allKeys": true}]}`), denied},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"secrets": [{"name": "registry"}]}`), denied},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "volumes": [{"name": "media"}]}}`), denied},
+		{payDeployer, "Deploy", deploy("pay-api", "4", `{"queue": "orders"}`), denied},
+		{payDeployer, "Deploy", deploy("pay-old", "0", `{"queue": "orders"}`), denied},
+
+		// Accounts on the host.
+		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), denied},
+		{rbac.Grant{Role: rbac.Admin}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), allowed},
+		{payDeployer, "Deploy", deploy("pay-api", "3", `{"user": "1000", "container": {"image": "a"}}`), allowed},
+		{payDeployer, "DeployJob", `{"job": "pay-job", "spec": {"template": {"user": "postgres"}}}`, denied},
+		{payDeployer, "RunJob", `{"job": "pay-root"}`, allowed},
+		{payDeployer, "RunJob", `{"job": "pay-root", "env": {"BASH_ENV": "/tmp/x"}}`, denied},
+
+		// Runs and their queues belong to their job.
+		{payDeployer, "CancelRun", `{"run": "report-00001"}`, allowed},
+		{payDeployer, "CancelRun", `{"run": "report-20260102t030405"}`, allowed},
+		{payDeployer, "CancelRun", `{"run": "report-daily"}`, denied},
+		{payDeployer, "CancelRun", `{"run": "report-00007"}`, denied}, // another job
+		{payDeployer, "CancelRun", `{"run": "pay-00001"}`, denied},    // a run of the job "pay"
+		{payDeployer, "GetQueue", `{"name": "report/shared"}`, allowed},
+		{payDeployer, "GetQueue", `{"name": "pay/pay-00001"}`, denied},
+
+		// Owners.
+		{searchDeployer, "RestartService", `{"service": "index"}`, allowed},
+		{searchDeployer, "RestartService", `{"service": "web"}`, denied},
+		{searchDeployer, "RestartService", `{}`, denied},
+		{searchDeployer, "Deploy", deploy("new", "0", `{}`), denied},
+		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {"owner": "search"}}`, allowed},
+		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {}}`, denied},
+		{searchDeployer, "SetPolicy", `{"service": "web", "policy": {"owner": "search"}}`, denied},
+		{searchDeployer, "WatchDeployment", `{"service": "web"}`, denied},
+		{searchDeployer, "WatchDeployment", `{"service": "deleted"}`, allowed},
+	} {
+		rule, request := parseRequest(t, tc.method, tc.request)
+		ctx := asUser(w.ctx, tc.grant)
+		err := newPermissions(ctx, w.st).authorize(ctx, rule, request)
+		if tc.want && err != nil || !tc.want && !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+			t.Errorf("%s: %s %s: error %v, want allowed = %v", tc.grant, tc.method, tc.request, err, tc.want)
+		}
+	}
+}
+
+// parseRequest returns the rule of the named method and its request, which is given as JSON.
+func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
+	t.Helper()
+	for _, api := range []string{"Service", "Job", "Queue", "Discovery"} {
+		if rule, ok := rbac.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
+			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			request := messageType.New().Interface()
+			if err := protojson.Unmarshal([]byte(text), request); err != nil {
+				t.Fatal(err)
+			}
+			return rule, request
+		}
+	}
+	t.Fatalf("%s has no rule", method)
+	return rbac.Rule{}, nil
+}
+
+func TestAuthorize_ListsAreFiltered(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	for _, name := range []string{"index", "pay-api", "pay-web", "web"} {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: name})
+		w.put("secret", name, secret.Secret{Name: name, Versions: []secret.Version{{Number: 1}}})
+	}
+	w.setOwner("index", "search")
+	w.setOwner("web", "frontend")
+	names := regexp.MustCompile(`"(?:service|name|reason)": ?"([^"]*)"`)
+	for _, tc := range []struct {
+		grants     rbac.Grants
+		path, want string
+	}{
+		{rbac.Grants{payDeployer}, fairleadv1connect.ServiceAPIServiceListServicesProcedure, "pay-api pay-web"},
+		{rbac.Grants{searchDeployer}, fairleadv1connect.ServiceAPIServiceListServicesProcedure, "index"},
+		{rbac.Grants{payDeployer, searchDeployer}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "index pay-api pay-web"},
+		{rbac.Grants{{Role: rbac.Viewer}}, fairleadv1connect.SecretAPIServiceListSecretsProcedure, "index pay-api pay-web web"},
+		{rbac.Grants{payDeployer}, fairleadv1connect.AdminAPIServiceGetInfoProcedure, ""},
+		{rbac.Grants{{Role: rbac.Viewer}}, fairleadv1connect.AdminAPIServiceGetInfoProcedure, "StoreFull"},
+	} {
+		req := httptest.NewRequestWithContext(asUser(w.ctx, tc.grants...), http.MethodPost, tc.path, strings.NewReader("{}"))
+		req.Header.Set("Content-Type", "application/json")
+		resp := httptest.NewRecorder()
+		w.ServeHTTP(resp, req)
+		var got []string
+		for _, match := range names.FindAllStringSubmatch(resp.Body.String(), -1) {
+			if match[1] == "StoreFull" || match[1] == strings.ToLower(match[1]) { // not the reasons of services
+				got = append(got, match[1])
+			}
+		}
+		if resp.Code != http.StatusOK || strings.Join(got, " ") != tc.want {
+			t.Errorf("%s: %s: status %d and %q, want %q", tc.grants, tc.path, resp.Code, got, tc.want)
+		}
+	}
+}
+
+// logStream is a request for the logs of the service "index".
+type logStream struct{ connect.StreamingHandlerConn }
+
+func (logStream) Spec() connect.Spec {
+	return connect.Spec{Procedure: fairleadv1connect.ServiceAPIServiceStreamLogsProcedure}
+}
+
+func (logStream) Receive(m any) error {
+	m.(*fairleadv1.StreamLogsRequest).Service = "index"
+	return nil
+}
+
+func (logStream) Send(any) error { return nil }
+
+func TestAuthorize_StreamEndsWhenOwnerChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, ctx: t.Context(), st: memory.Open(memory.Options{})}
+		defer w.st.Close()
+		w.setOwner("index", "search")
+		err := authorizer{w.st}.WrapStreamingHandler(func(_ context.Context, conn connect.StreamingHandlerConn) error {
+			err := conn.Receive(&fairleadv1.StreamLogsRequest{})
+			time.Sleep(time.Minute)
+			if err := errors.Join(err, conn.Send(nil)); err != nil {
+				t.Fatal(err)
+			}
+			w.setOwner("index", "frontend")
+			time.Sleep(time.Second)
+			return conn.Send(nil)
+		})(asUser(w.ctx, searchDeployer), logStream{})
+		if !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+			t.Errorf("Send after the owner changed: %v", err)
+		}
+	})
+}
