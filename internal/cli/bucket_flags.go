@@ -11,8 +11,8 @@ import (
 type bucketFlags struct {
 	Bucket            string          `name:"bucket" placeholder:"DIR|URL" help:"Storage for artifacts, evidence and history, shared by all replicas: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
 	ReplaceBucket     bool            `name:"new-bucket" help:"Use --bucket although the store records another S3 bucket, or another cluster has used this one. That cluster's artifacts are deleted. Pass it for one start only."`
-	HistoryLock       string          `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for history: ${enum}. auto selects governance if the bucket has Object Lock. Nobody can remove a compliance lock."`
-	HistoryRetention  retentionPeriod `name:"history-retention" placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked. Default: ${default}."`
+	HistoryLock       string          `name:"history-lock" enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for history and the audit log: ${enum}. auto selects governance if the bucket has Object Lock. Nobody can remove a compliance lock."`
+	HistoryRetention  retentionPeriod `name:"history-retention" placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked, and new audit segments are locked. Default: ${default}."`
 	EvidenceRetention retentionPeriod `name:"evidence-retention" placeholder:"7d" default:"7d" help:"How long health evidence is kept. Default: ${default}."`
 	MaxEvidence       uint32          `name:"max-evidence" placeholder:"MIB" default:"1024" help:"Evidence storage limit in MiB. Above it, the oldest evidence is deleted early and an alert is raised. 0 means no limit. Default: ${default}."`
 }

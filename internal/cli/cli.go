@@ -87,6 +87,7 @@ type commands struct {
 	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
 	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
 	Sink      sinkCmd      `cmd:"" minor:"" group:"Manage" help:"Keep load balancers and DNS records in step with a service."`
+	Audit     auditCmd     `cmd:"" minor:"" group:"Manage" help:"List and verify the audit log."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`

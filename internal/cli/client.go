@@ -38,6 +38,7 @@ type client struct {
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
+	audit    fairleadv1connect.AuditAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
@@ -125,6 +126,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
+		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -46,6 +46,7 @@ var rpcAccess = []struct {
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
+	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ReportSelf WithdrawSelf", control: "service"},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -33,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
@@ -49,6 +51,8 @@ type controlRole struct {
 	keyring     *keyring.Keyring
 	store       store.Store
 	bucket      bucket.Bucket
+	audit       *audit.Recorder
+	auditLog    *auditlog.Log
 	hosts       *hostrpc.Server
 	gateways    *routestream.Server
 	elector     *leader.Elector
@@ -76,6 +80,7 @@ type controlRole struct {
 	electionTask         *task
 	maintenanceTask      *task
 	revocationTask       *task
+	auditTask            *task
 	closers              []func() error // run in reverse order
 }
 
@@ -104,6 +109,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, c.store.Close)
+	c.store = audit.Store{Store: c.store}
 	// The CA has its own directory so that it survives the loss of the store.
 	if err := c.openCA(ctx); err != nil {
 		return err
@@ -158,7 +164,7 @@ func (c *controlRole) close() error {
 	}
 	if c.serveTask != nil {
 		c.grpc.Stop()
-		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop())
+		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop(), c.auditTask.stop())
 		c.leaderProxy.Close()
 	}
 	return errors.Join(append(errs, c.runClosers())...)

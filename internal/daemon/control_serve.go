@@ -54,11 +54,12 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	}
 	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
 	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
-	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
+	auditor := api.Auditor{Recorder: c.audit}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.revoked)),
-		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
+		grpc.ChainUnaryInterceptor(guard.Unary, auditor.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(guard.Stream, auditor.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)
@@ -73,10 +74,11 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.auditTask = startTask(ctx, c.audit.Run)
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
 	c.electionTask = startTask(ctx, func(ctx context.Context) error {
-		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), leader.Task{Run: c.runDiscovery})
+		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), c.auditLog.Task(), leader.Task{Run: c.runDiscovery})
 		return nil
 	})
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })

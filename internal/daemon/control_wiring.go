@@ -39,11 +39,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
@@ -63,6 +65,11 @@ func (c *controlRole) wireComponents() {
 		Name: "fairlead_control_forced_kills_total", Help: "Instances killed because they were still running after their grace period.",
 	})
 	c.p.ops.Registry().MustRegister(rejected, kills)
+	c.audit = audit.NewRecorder(c.store, c.p.log.With("component", "audit"))
+	c.auditLog = auditlog.New(auditlog.Config{
+		Store: c.store, Bucket: c.bucket, Recorder: c.audit, Retention: c.opts.Retention.History, Logger: c.p.log.With("component", "audit"),
+	})
+	c.p.ops.Registry().MustRegister(c.auditLog.Collectors()...)
 	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
 		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),
@@ -93,7 +100,10 @@ func (c *controlRole) wireComponents() {
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
 		Views: watch, Acks: tracker,
-		OnDenied:     func(error) { denials.WithLabelValues("subscription").Inc() },
+		OnDenied: func(err error) {
+			denials.WithLabelValues("subscription").Inc()
+			api.Auditor{Recorder: c.audit}.OnSubscriptionDenied(err)
+		},
 		MinRateLimit: admission.MinLimit(c.opts.ReconnectFloor),
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
@@ -147,9 +157,10 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	c.api = api.New(api.Config{
+		Audit: c.audit, AuditLog: c.auditLog,
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks},
+		Leader:    status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		Sources:       c.sources,
 		Sinks:         c.sinks,

@@ -1151,14 +1151,14 @@ const file_fairlead_v1_attest_proto_rawDesc = "" +
 	"\x04role\x18\x04 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12\x1b\n" +
 	"\thost_name\x18\x06 \x01(\tR\bhostNameB\a\n" +
-	"\x05proof\";\n" +
+	"\x05proof\"@\n" +
 	"\x0fKubernetesProof\x12\x16\n" +
-	"\x06source\x18\x01 \x01(\tR\x06source\x12\x10\n" +
-	"\x03jwt\x18\x02 \x01(\tR\x03jwt\"k\n" +
-	"\bAWSProof\x12$\n" +
-	"\rauthorization\x18\x01 \x01(\tR\rauthorization\x12\x12\n" +
-	"\x04date\x18\x02 \x01(\tR\x04date\x12%\n" +
-	"\x0esecurity_token\x18\x03 \x01(\tR\rsecurityToken\"X\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x15\n" +
+	"\x03jwt\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03jwt\"u\n" +
+	"\bAWSProof\x12)\n" +
+	"\rauthorization\x18\x01 \x01(\tB\x03\x80\x01\x01R\rauthorization\x12\x12\n" +
+	"\x04date\x18\x02 \x01(\tR\x04date\x12*\n" +
+	"\x0esecurity_token\x18\x03 \x01(\tB\x03\x80\x01\x01R\rsecurityToken\"X\n" +
 	"\x0eAttestResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +

@@ -852,9 +852,9 @@ var File_fairlead_v1_identity_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/identity.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"d\n" +
-	"\vJoinRequest\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\x12\x12\n" +
+	"\x1afairlead/v1/identity.proto\x12\vfairlead.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"i\n" +
+	"\vJoinRequest\x12\x19\n" +
+	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
 	"\acsr_pem\x18\x03 \x01(\fR\x06csrPem\x12\x12\n" +
 	"\x04role\x18\x04 \x01(\tR\x04role\"V\n" +

@@ -1774,7 +1774,7 @@ var File_fairlead_v1_job_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\n" +
-	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe0\x04\n" +
+	"\x15fairlead/v1/job.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x04\n" +
 	"\aJobSpec\x121\n" +
 	"\btemplate\x18\x01 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
 	"\x05tasks\x18\x02 \x01(\x05R\x05tasks\x12 \n" +
@@ -1786,9 +1786,9 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"queue_mode\x18\x06 \x01(\tR\tqueueMode\x124\n" +
 	"\bschedule\x18\a \x01(\v2\x18.fairlead.v1.JobScheduleR\bschedule\x12#\n" +
 	"\rhistory_limit\x18\b \x01(\x05R\fhistoryLimit\x128\n" +
-	"\x06labels\x18\t \x03(\v2 .fairlead.v1.JobSpec.LabelsEntryR\x06labels\x12G\n" +
+	"\x06labels\x18\t \x03(\v2 .fairlead.v1.JobSpec.LabelsEntryR\x06labels\x12L\n" +
 	"\vannotations\x18\n" +
-	" \x03(\v2%.fairlead.v1.JobSpec.AnnotationsEntryR\vannotations\x1a9\n" +
+	" \x03(\v2%.fairlead.v1.JobSpec.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1877,15 +1877,15 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\x03job\x18\x01 \x01(\v2\x10.fairlead.v1.JobR\x03job\"$\n" +
 	"\x10DeleteJobRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\"\x13\n" +
-	"\x11DeleteJobResponse\"\xa5\x02\n" +
+	"\x11DeleteJobResponse\"\xaa\x02\n" +
 	"\rRunJobRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\tR\x03job\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x02 \x01(\tR\trequestId\x12\x14\n" +
 	"\x05tasks\x18\x03 \x01(\x05R\x05tasks\x12 \n" +
 	"\vparallelism\x18\x04 \x01(\x05R\vparallelism\x12<\n" +
-	"\ftask_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vtaskTimeout\x125\n" +
-	"\x03env\x18\x06 \x03(\v2#.fairlead.v1.RunJobRequest.EnvEntryR\x03env\x1a6\n" +
+	"\ftask_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vtaskTimeout\x12:\n" +
+	"\x03env\x18\x06 \x03(\v2#.fairlead.v1.RunJobRequest.EnvEntryB\x03\x80\x01\x01R\x03env\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"4\n" +

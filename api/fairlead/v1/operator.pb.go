@@ -5771,7 +5771,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xfa\x05\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xff\x05\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -5788,8 +5788,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"setTraffic\x124\n" +
 	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12>\n" +
-	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12M\n" +
-	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryR\vannotations\x12#\n" +
+	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12R\n" +
+	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
 	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12%\n" +
 	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
@@ -5879,7 +5879,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05queue\x183 \x01(\tR\x05queue\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x06\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5899,8 +5899,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"updated_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x12\x16\n" +
 	"\x06paused\x18\v \x01(\bR\x06paused\x128\n" +
-	"\x06labels\x18\f \x03(\v2 .fairlead.v1.Service.LabelsEntryR\x06labels\x12G\n" +
-	"\vannotations\x18\r \x03(\v2%.fairlead.v1.Service.AnnotationsEntryR\vannotations\x12#\n" +
+	"\x06labels\x18\f \x03(\v2 .fairlead.v1.Service.LabelsEntryR\x06labels\x12L\n" +
+	"\vannotations\x18\r \x03(\v2%.fairlead.v1.Service.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
 	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -6173,10 +6173,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12.\n" +
-	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"n\n" +
+	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"s\n" +
 	"\x15UploadArtifactRequest\x125\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.fairlead.v1.ArtifactHeaderH\x00R\x06header\x12\x16\n" +
-	"\x05chunk\x18\x02 \x01(\fH\x00R\x05chunkB\x06\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.fairlead.v1.ArtifactHeaderH\x00R\x06header\x12\x1b\n" +
+	"\x05chunk\x18\x02 \x01(\fB\x03\x80\x01\x01H\x00R\x05chunkB\x06\n" +
 	"\x04part\"Y\n" +
 	"\x0eArtifactHeader\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +

@@ -1321,10 +1321,10 @@ const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\x12DeleteQueueRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x15\n" +
-	"\x13DeleteQueueResponse\"p\n" +
+	"\x13DeleteQueueResponse\"u\n" +
 	"\x13PublishTasksRequest\x12\x14\n" +
-	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1a\n" +
-	"\bpayloads\x18\x02 \x03(\tR\bpayloads\x12'\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1f\n" +
+	"\bpayloads\x18\x02 \x03(\tB\x03\x80\x01\x01R\bpayloads\x12'\n" +
 	"\x0fidempotency_key\x18\x03 \x01(\tR\x0eidempotencyKey\"e\n" +
 	"\x14PublishTasksResponse\x12\x19\n" +
 	"\bfirst_id\x18\x01 \x01(\x03R\afirstId\x12\x14\n" +

@@ -360,13 +360,13 @@ var File_fairlead_v1_registry_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x1egoogle/protobuf/duration.proto\"\x93\x01\n" +
+	"\x1afairlead/v1/registry.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/host.proto\x1a\x1egoogle/protobuf/duration.proto\"\x98\x01\n" +
 	"\x0fRegisterRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1c\n" +
-	"\tchallenge\x18\x05 \x01(\tR\tchallenge\"\xab\x01\n" +
+	"\brevision\x18\x04 \x01(\tR\brevision\x12!\n" +
+	"\tchallenge\x18\x05 \x01(\tB\x03\x80\x01\x01R\tchallenge\"\xab\x01\n" +
 	"\x10RegisterResponse\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12\x1c\n" +

@@ -1035,10 +1035,10 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\x95\x01\n" +
-	"\x10KubernetesSource\x12\x1e\n" +
+	"\x04type\"\x9a\x01\n" +
+	"\x10KubernetesSource\x12#\n" +
 	"\n" +
-	"kubeconfig\x18\x01 \x01(\tR\n" +
+	"kubeconfig\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
 	"kubeconfig\x12'\n" +
 	"\x0fkubeconfig_path\x18\x02 \x01(\tR\x0ekubeconfigPath\x12\x18\n" +
 	"\acontext\x18\x03 \x01(\tR\acontext\x12\x1e\n" +

@@ -798,11 +798,11 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x9f\b\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa4\b\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
-	"\bartifact\x18\x02 \x01(\tR\bartifact\x120\n" +
-	"\x03env\x18\x03 \x03(\v2\x1e.fairlead.v1.Template.EnvEntryR\x03env\x12\x10\n" +
+	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
+	"\x03env\x18\x03 \x03(\v2\x1e.fairlead.v1.Template.EnvEntryB\x03\x80\x01\x01R\x03env\x12\x10\n" +
 	"\x03dir\x18\x04 \x01(\tR\x03dir\x12\x16\n" +
 	"\x06source\x18\x05 \x01(\tR\x06source\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12 \n" +
@@ -829,11 +829,11 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05queue\x18\x18 \x01(\tR\x05queue\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x02\n" +
 	"\x10RevisionMetadata\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12A\n" +
-	"\x06labels\x18\x02 \x03(\v2).fairlead.v1.RevisionMetadata.LabelsEntryR\x06labels\x12P\n" +
-	"\vannotations\x18\x03 \x03(\v2..fairlead.v1.RevisionMetadata.AnnotationsEntryR\vannotations\x1a9\n" +
+	"\x06labels\x18\x02 \x03(\v2).fairlead.v1.RevisionMetadata.LabelsEntryR\x06labels\x12U\n" +
+	"\vannotations\x18\x03 \x03(\v2..fairlead.v1.RevisionMetadata.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -864,11 +864,11 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +
 	"\tmilli_cpu\x18\x03 \x01(\x03R\bmilliCpu\x12#\n" +
-	"\rmax_processes\x18\x04 \x01(\x03R\fmaxProcesses\"\xe5\x03\n" +
+	"\rmax_processes\x18\x04 \x01(\x03R\fmaxProcesses\"\xea\x03\n" +
 	"\x05Probe\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x129\n" +
-	"\aheaders\x18\x03 \x03(\v2\x1f.fairlead.v1.Probe.HeadersEntryR\aheaders\x12!\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12>\n" +
+	"\aheaders\x18\x03 \x03(\v2\x1f.fairlead.v1.Probe.HeadersEntryB\x03\x80\x01\x01R\aheaders\x12!\n" +
 	"\fgrpc_service\x18\x04 \x01(\tR\vgrpcService\x12\x18\n" +
 	"\acommand\x18\x05 \x03(\tR\acommand\x12>\n" +
 	"\rinitial_delay\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\finitialDelay\x121\n" +

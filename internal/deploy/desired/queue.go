@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -16,7 +17,7 @@ func (w *Writer) commitWithQueue(ctx context.Context, c *change) error {
 	}
 	w.queueUse.RLock()
 	defer w.queueUse.RUnlock()
-	if err := w.EnsureQueue(ctx, queue); err != nil {
+	if err := w.EnsureQueue(audit.Detach(ctx), queue); err != nil {
 		return err
 	}
 	return w.commit(ctx, c)

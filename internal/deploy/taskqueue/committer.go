@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
@@ -128,12 +129,16 @@ func (c *committer) process(ops []operation) {
 	if err == nil {
 		now := time.Now()
 		c.state.advance(now)
+		var applied []context.Context
 		for i, op := range ops {
 			if results[i] = op.ctx.Err(); results[i] == nil {
 				results[i] = op.apply(c.state, now)
 			}
+			if results[i] == nil {
+				applied = append(applied, op.ctx)
+			}
 		}
-		err = c.commit()
+		err = c.commit(audit.Batch(c.ctx, applied...))
 	}
 	c.publish(err)
 	for i, op := range ops {
@@ -178,7 +183,7 @@ func (c *committer) read() ([]store.Document, error) {
 }
 
 // commit stores the state's changes. If that fails, it discards the state.
-func (c *committer) commit() error {
+func (c *committer) commit(ctx context.Context) error {
 	writes, err := c.state.writes()
 	if len(writes) == 0 {
 		return nil
@@ -187,7 +192,7 @@ func (c *committer) commit() error {
 	if err == nil {
 		// Only a publish adds much data. Everything else is needed to drain a full disk.
 		grows := c.state.head.Published > c.published()
-		version, err = c.term.Apply(c.ctx, store.Transaction{Writes: writes, Essential: !grows})
+		version, err = c.term.Apply(ctx, store.Transaction{Writes: writes, Essential: !grows})
 	}
 	if err != nil {
 		c.state = nil

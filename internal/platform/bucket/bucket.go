@@ -37,6 +37,20 @@ type Bucket interface {
 	Delete(ctx context.Context, name string) error
 }
 
+// Versioned is implemented by buckets that can keep several versions of a blob.
+type Versioned interface {
+	// Shadowed returns the names with the prefix that have a delete marker or more than one version.
+	Shadowed(ctx context.Context, prefix string) ([]string, error)
+}
+
+// Shadowed calls b's Shadowed method. It returns nothing if b is not [Versioned].
+func Shadowed(ctx context.Context, b Bucket, prefix string) ([]string, error) {
+	if v, ok := b.(Versioned); ok {
+		return v.Shadowed(ctx, prefix)
+	}
+	return nil, nil
+}
+
 const (
 	retentionMarker     = ".until-" // separates a blob's name from its retention date
 	retentionDateLayout = "2006-01-02"

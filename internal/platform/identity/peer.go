@@ -18,6 +18,7 @@ type Peer struct {
 	Serial   string // certificate serial number, in hex
 	Local    bool   // authenticated by the permissions of a Unix socket
 	Host     string // for a service identity, the host to which it was issued
+	Address  string // the client's HOST:PORT or "local", also if a standby forwarded the call
 
 	Attestation Attestation
 	// User is set if the peer presented a bearer token. ID.Role is then [User].
@@ -63,7 +64,7 @@ func (p Peer) String() string {
 // LocalOperator returns the peer for a Unix socket, on which every client is an operator. The name
 // appears in audit records.
 func LocalOperator(name string) Peer {
-	return Peer{ID: ID{TrustDomain: DefaultTrustDomain, Role: Operator, Name: name}, Local: true}
+	return Peer{ID: ID{TrustDomain: DefaultTrustDomain, Role: Operator, Name: name}, Local: true, Address: "local"}
 }
 
 // PeerOf returns the peer of a connection, which one of this package's TLS configurations must have

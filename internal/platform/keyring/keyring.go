@@ -19,6 +19,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -117,7 +118,7 @@ func (k *Keyring) register(ctx context.Context, version uint64) (record, error) 
 	}
 	var tx records.Tx
 	tx.Put(recordKind, recordName, version, record{ID: id})
-	return record{ID: id}, tx.Commit(ctx, k.Store)
+	return record{ID: id}, tx.Commit(audit.Detach(ctx), k.Store)
 }
 
 // cipherFor returns the key file's cipher if the key has the given ID.

@@ -33,10 +33,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/view"
@@ -88,6 +90,10 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Audit, if set, records calls. Store must then be an [audit.Store].
+	Audit *audit.Recorder
+	// AuditLog is optional. The default reads Store and Bucket.
+	AuditLog *auditlog.Log
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -194,6 +200,8 @@ type API struct {
 	log       *slog.Logger
 
 	authorizer authorizer
+	auditor    Auditor
+	audit      *auditAPI
 }
 
 // New builds the handlers.
@@ -232,6 +240,10 @@ func New(c Config) *API {
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	if c.AuditLog == nil {
+		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
+	}
+	a.auditor, a.audit = Auditor{c.Audit}, &auditAPI{log: c.AuditLog, store: c.Store}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
@@ -262,7 +274,7 @@ func New(c Config) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{log: a.log}, a.authorizer),
+		connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer),
 		connect.WithReadMaxBytes(8 << 20),
 		connect.WithCodec(strictJSON{"json"}),
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
@@ -275,6 +287,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
+	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))

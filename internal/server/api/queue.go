@@ -16,6 +16,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -97,7 +98,7 @@ func (a *queueAPI) DeleteQueue(ctx context.Context, req *connect.Request[fairlea
 		if !req.Msg.GetForce() {
 			return a.queues.DeleteIfEmpty(ctx, ref)
 		}
-		if _, err := a.queues.Get(ctx, ref); errors.Is(err, errcode.NotFound) {
+		if _, err := a.queues.Get(audit.Detach(ctx), ref); errors.Is(err, errcode.NotFound) {
 			return err
 		}
 		return a.queues.Delete(ctx, ref)

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -54,6 +55,7 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	if m.GetChallenge() == "" {
+		audit.Skip(ctx)
 		token, path, content := a.challenges.Issue(r)
 		return connect.NewResponse(&fairleadv1.RegisterResponse{Challenge: token, Path: path, Content: content}), nil
 	}

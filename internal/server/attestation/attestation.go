@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -122,6 +123,12 @@ func (s *Service) issue(ctx context.Context, b binding, w workload, req *pb.Atte
 		return nil, refuse(errcode.Forbidden, ReasonWrongIdentity, "omit --name, or set it to "+strings.Join(grant.Names, " or "),
 			"workload %s cannot join as %q", w.name, grant.Name)
 	}
+	audit.Annotate(ctx, func(r *audit.Record) {
+		r.Actor, r.Credential, r.Object = audit.Actor(grant.Role, grant.Name), "binding/"+b.Name, w.name
+		if grant.Role == identity.Service {
+			r.Service = grant.Name
+		}
+	})
 	cert, err := s.enrollment.IssueAttested(ctx, grant)
 	if err == nil {
 		s.log.Info("certificate issued by attestation", "role", grant.Role, "name", grant.Name, "binding", b.Name, "workload", w.name)

@@ -12,6 +12,7 @@ import (
 	"io"
 	"sync/atomic"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
@@ -70,7 +71,7 @@ func (c Config) readRecord(ctx context.Context) (record, uint64, error) {
 func (c Config) writeRecord(ctx context.Context, r record, version uint64) error {
 	var tx records.Tx
 	tx.Put(leader.Kind, recordName, version, r)
-	return tx.Commit(ctx, c.Store)
+	return tx.Commit(audit.Detach(ctx), c.Store)
 }
 
 // Bucket is a bucket whose methods fail until [Bucket.Claim] has succeeded, which they attempt
@@ -184,6 +185,14 @@ func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info,
 		return nil, err
 	}
 	return b.inner.List(ctx, prefix, after)
+}
+
+// Shadowed implements [bucket.Versioned].
+func (b *Bucket) Shadowed(ctx context.Context, prefix string) ([]string, error) {
+	if err := b.verifyOnce(ctx); err != nil {
+		return nil, err
+	}
+	return bucket.Shadowed(ctx, b.inner, prefix)
 }
 
 // Delete verifies the claim every time, because another cluster may have replaced it.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -38,6 +39,7 @@ func (s *Service) CreateToken(ctx context.Context, role identity.Role, name stri
 	}
 	var tx records.Tx
 	tx.Put(service.KindToken, rec.ID, 0, rec)
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = "join-token/" + rec.ID })
 	return token, rec.ExpiresAt, tx.Commit(ctx, s.Store)
 }
 
@@ -61,7 +63,7 @@ func (s *Service) DeleteExpiredTokens(ctx context.Context) error {
 func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, error) {
 	tok, err := identity.ParseToken(req.Token)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Unauthenticated, newTokenHint, err)
+		return nil, tokenError("JoinTokenInvalid", err)
 	}
 	tokens := tokenStore{s.Store}
 	rec, _, err := tokens.Token(ctx, tok.ID)
@@ -75,6 +77,7 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	if err := identity.CheckName(name); err != nil {
 		return nil, joinError(err)
 	}
+	audit.Annotate(ctx, func(r *audit.Record) { r.Credential = "join-token/" + tok.ID })
 	if err := s.checkNotRevoked(ctx, rec.Role, name); err != nil {
 		return nil, err
 	}
@@ -83,6 +86,7 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 			return nil, err
 		}
 	}
+	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(rec.Role, name) })
 	id, err := identity.Redeem(ctx, tokens, req, s.CA.TrustDomain(), s.Now())
 	if err != nil {
 		return nil, joinError(err)
@@ -135,13 +139,22 @@ const newTokenHint = "create a new token with `fairlead token create --role host
 // joinError assigns a code to an error from redeeming a token. Store errors pass through.
 func joinError(err error) error {
 	switch {
-	case errors.Is(err, identity.ErrTokenInvalid), errors.Is(err, identity.ErrTokenExpired),
-		errors.Is(err, identity.ErrTokenUsed):
-		return errcode.Wrap(errcode.Unauthenticated, newTokenHint, err)
+	case errors.Is(err, identity.ErrTokenInvalid):
+		return tokenError("JoinTokenInvalid", err)
+	case errors.Is(err, identity.ErrTokenExpired):
+		return tokenError("JoinTokenExpired", err)
+	case errors.Is(err, identity.ErrTokenUsed):
+		return tokenError("JoinTokenUsed", err)
 	case errors.Is(err, errTokenStore), errors.Is(err, identity.ErrTokenRace):
 		return err
 	}
 	return errcode.Wrap(errcode.Invalid, "", err)
+}
+
+func tokenError(reason string, err error) error {
+	e := errcode.New(errcode.Unauthenticated, newTokenHint, "%w", err)
+	e.Reason = reason
+	return e
 }
 
 var errTokenStore = errors.New("cannot access the token record")

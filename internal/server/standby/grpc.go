@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -74,6 +75,7 @@ func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, localH
 	if leader.Address == "" {
 		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", DescribeLeader(leader)))
 	}
+	audit.Forwarded(ctx)
 	procedure, _ := grpc.Method(ctx) // gRPC and Connect use the same paths
 	if waits := leaderOnlyProcedures[procedure]; !waits {
 		var cancel context.CancelFunc

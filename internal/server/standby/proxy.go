@@ -101,6 +101,7 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.SourceAPIServiceListSourcesProcedure:        false,
 	fairleadv1connect.SourceAPIServiceSetServiceSourcesProcedure:  false,
 	fairleadv1connect.SecretAPIServiceSetSecretProcedure:          false, // the leader must be able to decrypt it
+	fairleadv1connect.AuditAPIServiceVerifyAuditLogProcedure:      true,
 	fairleadv1connect.SinkAPIServiceSetSinkProcedure:              false,
 	fairleadv1connect.SinkAPIServiceDeleteSinkProcedure:           false,
 	fairleadv1connect.SinkAPIServiceListSinksProcedure:            false,

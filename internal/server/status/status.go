@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -26,6 +27,7 @@ type Reader struct {
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager
 	Sinks         *sinks.Manager
+	Audit         *auditlog.Sealer
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
 	GatewayStates func() []routing.GatewayState
@@ -41,6 +43,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out := alert.List(append(r.Controller.Alerts(), r.Discovery.Alerts()...))
 	out = append(out, r.Sources.Alerts()...)
 	out = append(out, r.Sinks.Alerts()...)
+	out = append(out, r.Audit.Alerts()...)
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)

@@ -147,6 +147,9 @@ var rules = map[string]Rule{
 	"SourceAPIService/ListSources":       readCluster(ReadCluster),
 	"SourceAPIService/SetServiceSources": writeCluster(ConfigureCluster),
 
+	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
+	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),

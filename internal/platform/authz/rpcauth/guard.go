@@ -1,6 +1,7 @@
 package rpcauth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -49,9 +50,15 @@ const PrincipalHeader = "Fairlead-Principal"
 // attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
 const attestationHeader = "Fairlead-Attestation"
 
+// Headers that carry the original client's address and certificate serial number, for audit records.
+// They are ignored unless a control-plane replica sent them.
+const addressHeader, serialHeader = "Fairlead-Client-Address", "Fairlead-Client-Serial"
+
 // SetPrincipal makes a forwarded request act as p. It replaces any values that the client sent.
 func SetPrincipal(h http.Header, p identity.Peer) {
 	h.Set(PrincipalHeader, p.ID.String())
+	h.Set(addressHeader, p.Address)
+	h.Set(serialHeader, p.Serial)
 	h[attestationHeader] = p.Attestation.Fields()
 }
 
@@ -64,12 +71,16 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 		}
 		guard := g
 		p, err := identity.PeerAt(*r.TLS, g.now())
+		address := r.RemoteAddr
+		if subjectOf(p) == Subject(identity.Control) {
+			address = cmp.Or(r.Header.Get(addressHeader), address)
+		}
 		if token, ok := bearerToken(r); ok && g.Authenticate != nil {
 			// A standby forwards the token, so the leader verifies it again.
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			if ctx, p, err = g.Authenticate(ctx, token); err != nil {
-				WriteError(w, r, g.denied(identity.Peer{}, r.URL.Path, err))
+				WriteError(w, r, g.denied(identity.Peer{Address: address}, r.URL.Path, err))
 				return
 			}
 			r = r.WithContext(ctx)
@@ -77,12 +88,14 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
 			p, guard.Revoked = identity.Peer{Attestation: identity.ParseAttestation(r.Header[attestationHeader])}, nil
+			p.Serial = r.Header.Get(serialHeader)
 			p.ID, err = identity.ParseID(principal)
 		}
 		if err != nil {
-			WriteError(w, r, g.denied(identity.Peer{}, r.URL.Path, errcode.Wrap(errcode.Unauthenticated, "", err)))
+			WriteError(w, r, g.denied(identity.Peer{Address: address}, r.URL.Path, errcode.Wrap(errcode.Unauthenticated, "", err)))
 			return
 		}
+		p.Address = address
 		guard.authorizeAndServe(w, r, p, next)
 	})
 }
@@ -173,7 +186,11 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 	if !ok {
 		return identity.Peer{}, errNoTLS
 	}
-	return identity.PeerAt(info.State, g.now())
+	p, err := identity.PeerAt(info.State, g.now())
+	if remote.Addr != nil {
+		p.Address = remote.Addr.String()
+	}
+	return p, err
 }
 
 // authorize authorizes a call. It returns Unauthenticated for a denied anonymous peer, NotFound for an

@@ -208,6 +208,17 @@ func (b *Bucket) List(ctx context.Context, prefix, after string) ([]bucket.Info,
 	return out, err
 }
 
+// Shadowed implements [bucket.Versioned].
+func (b *Bucket) Shadowed(ctx context.Context, prefix string) (names []string, err error) {
+	all, err := b.listVersions(ctx, prefix, "")
+	for i, v := range all {
+		if v.marker || i > 0 && all[i-1].Name == v.Name {
+			names = append(names, v.Name)
+		}
+	}
+	return slices.Compact(names), err
+}
+
 func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.Info, error) {
 	if err := bucket.CheckName(name); err != nil {
 		return nil, bucket.Info{}, err

@@ -1,0 +1,137 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type auditCmd struct {
+	List   auditListCmd   `cmd:"" help:"List changes, secret reads and denials, newest first."`
+	Verify auditVerifyCmd `cmd:"" help:"Check the audit log for edited, missing and hidden segments; exit 1 if there are any."`
+}
+
+// lookback is a positive duration that may also be given in days or years.
+type lookback time.Duration
+
+func (l *lookback) UnmarshalText(text []byte) error {
+	d, err := time.ParseDuration(string(text))
+	if err != nil {
+		err = (*retentionPeriod)(&d).UnmarshalText(text)
+	}
+	if err != nil || d <= 0 {
+		return fmt.Errorf("invalid period %q: use a positive duration such as 30m, 24h, 7d or 1y", text)
+	}
+	*l = lookback(d)
+	return nil
+}
+
+// start returns nil if l is not set.
+func (l lookback) start() *timestamppb.Timestamp {
+	if l == 0 {
+		return nil
+	}
+	return timestamppb.New(time.Now().Add(-time.Duration(l)))
+}
+
+type auditListCmd struct {
+	Service string   `name:"service" placeholder:"NAME" help:"Only records of this service, job, queue or secret."`
+	Actor   string   `name:"actor" placeholder:"NAME" help:"Only records of this actor: NAME or ROLE/NAME."`
+	Since   lookback `name:"since" placeholder:"D" help:"Only records newer than this, such as 24h or 30d."`
+	Limit   int      `name:"limit" placeholder:"N" default:"100" help:"Maximum number of records; 0 for all. Default: ${default}."`
+}
+
+func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
+	if cmd.Limit < 0 {
+		return errcode.New(errcode.Invalid, "use --limit 0 for all records", "--limit cannot be negative")
+	}
+	const pageSize = 1000
+	req := &fairleadv1.ListAuditRecordsRequest{Service: cmd.Service, Actor: cmd.Actor, Since: cmd.Since.start(), Limit: pageSize}
+	all := &fairleadv1.ListAuditRecordsResponse{}
+	for more := true; more; more = req.PageToken != "" && (cmd.Limit == 0 || len(all.Records) < cmd.Limit) {
+		if cmd.Limit > 0 {
+			req.Limit = int32(min(cmd.Limit-len(all.Records), pageSize))
+		}
+		page, err := cl.audit.ListAuditRecords(c.ctx, connect.NewRequest(req))
+		if err != nil {
+			return apiError(err)
+		}
+		all.Records, all.Problem = append(all.Records, page.Msg.GetRecords()...), cmp.Or(all.Problem, page.Msg.GetProblem())
+		req.PageToken, all.NextPageToken = page.Msg.GetNextPageToken(), page.Msg.GetNextPageToken()
+	}
+	err := printMessage(c.out, all, func(m *fairleadv1.ListAuditRecordsResponse) {
+		printAuditRecords(c.out, m.GetRecords())
+		if m.GetNextPageToken() != "" {
+			fmt.Fprintf(c.env.Stderr, "Showing the newest %d records. For more, raise --limit.\n", len(m.GetRecords()))
+		}
+	})
+	if err == nil && all.Problem != nil {
+		fmt.Fprintln(c.env.Stderr, all.Problem.GetMessage())
+		fmt.Fprintln(c.env.Stderr, "The list is incomplete. To check the log, run: fairlead audit verify")
+		return exitError{ExitFailed}
+	}
+	return err
+}
+
+func printAuditRecords(p *printer, records []*fairleadv1.AuditRecord) {
+	if len(records) == 0 {
+		p.line("No audit records match.")
+		return
+	}
+	var rows [][]string
+	for _, r := range records {
+		result := r.GetResult()
+		if r.GetReason() != "" {
+			result += " (" + r.GetReason() + ")"
+		}
+		if r.GetCommitted() && r.GetResult() != "ok" {
+			result += ", after a change"
+		}
+		if r.GetCount() > 1 {
+			result += fmt.Sprintf(", %d times", r.GetCount())
+		}
+		object := r.GetObject()
+		if !strings.HasPrefix(object, r.GetService()+"/") {
+			object = strings.Trim(r.GetService()+"/"+object, "/")
+		}
+		rows = append(rows, []string{formatTime(r.GetTime()), r.GetActor(), orDash(r.GetAddress()), r.GetAction(), orDash(object), result})
+	}
+	p.printTable("TIME ACTOR FROM ACTION OBJECT RESULT", rows)
+}
+
+type auditVerifyCmd struct {
+	Since lookback `name:"since" placeholder:"D" help:"Read only the segments with records newer than this, such as 30d."`
+}
+
+func (cmd *auditVerifyCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.audit.VerifyAuditLog(c.ctx, connect.NewRequest(&fairleadv1.VerifyAuditLogRequest{Since: cmd.Since.start()}))
+	if err != nil {
+		return apiError(err)
+	}
+	err = printMessage(c.out, resp.Msg, func(m *fairleadv1.VerifyAuditLogResponse) {
+		if len(m.GetProblems()) == 0 {
+			c.out.line("The audit log is intact.")
+		} else {
+			c.out.line("%s", c.out.colorize(red, "The audit log is damaged."))
+		}
+		for _, p := range m.GetProblems() {
+			c.out.line("  %s: %s", p.GetReason(), p.GetMessage())
+		}
+		c.out.line("Segments verified: %d\nRecords verified:  %d\nNot yet sealed:    %d\nHead:              %s",
+			m.GetSegments(), m.GetRecords(), m.GetUnsealedRecords(), orDash(m.GetHead()))
+		for _, n := range m.GetNotes() {
+			c.out.line("Note: %s", n.GetMessage())
+		}
+	})
+	if err == nil && len(resp.Msg.GetProblems()) > 0 {
+		return exitError{ExitFailed}
+	}
+	return err
+}

@@ -1,0 +1,63 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+)
+
+// auditAPI implements AuditAPIService.
+type auditAPI struct {
+	log   *auditlog.Log
+	store store.Store
+}
+
+// ListAuditRecords returns one page of the records that the caller may read.
+func (a *auditAPI) ListAuditRecords(ctx context.Context, req *connect.Request[fairleadv1.ListAuditRecordsRequest]) (*connect.Response[fairleadv1.ListAuditRecordsResponse], error) {
+	m, user := req.Msg, newPermissions(ctx, a.store)
+	var lookupErr error
+	page, err := a.log.List(ctx, auditlog.Query{
+		Service: m.GetService(), Actor: m.GetActor(), Since: timeOrZero(m.GetSince()), Limit: int(m.GetLimit()), PageToken: m.GetPageToken(),
+		Visible: func(service string) bool {
+			ok, err := user.allows(ctx, rbac.ReadAudit, service)
+			lookupErr = cmp.Or(lookupErr, err)
+			return ok
+		},
+	})
+	out := &fairleadv1.ListAuditRecordsResponse{NextPageToken: page.NextToken}
+	if len(page.Problems) > 0 {
+		out.Problem = conditionProto(page.Problems[0])
+	}
+	for _, r := range page.Records {
+		out.Records = append(out.Records, &fairleadv1.AuditRecord{
+			Id: r.ID, Time: timestamppb.New(r.Time), Actor: r.Actor, Credential: r.Credential, Address: r.Address,
+			Action: r.Action, Service: r.Service, Object: r.Object, Request: string(r.Request),
+			Result: r.Result, Reason: r.Reason, Committed: r.Committed, Count: int32(r.Count),
+		})
+	}
+	return respond(out, cmp.Or(err, lookupErr))
+}
+
+// VerifyAuditLog checks the segments in the bucket. Damage is reported in the response.
+func (a *auditAPI) VerifyAuditLog(ctx context.Context, req *connect.Request[fairleadv1.VerifyAuditLogRequest]) (*connect.Response[fairleadv1.VerifyAuditLogResponse], error) {
+	r, err := a.log.Verify(ctx, timeOrZero(req.Msg.GetSince()))
+	return respond(&fairleadv1.VerifyAuditLogResponse{
+		Segments: int64(r.Segments), Records: int64(r.Records), UnsealedRecords: int64(r.Unsealed), Head: r.Head,
+		Problems: conditionsProto(r.Problems), Notes: conditionsProto(r.Notes),
+	}, err)
+}
+
+func timeOrZero(t *timestamppb.Timestamp) time.Time {
+	if t == nil {
+		return time.Time{}
+	}
+	return t.AsTime()
+}
