@@ -1,5 +1,5 @@
-// Package audit records who did what. A [Call] travels in a request's context, and a [Store] commits
-// its record together with the request's first change. The [Recorder] stores the records of calls that
+// Package audit records who did what. A record travels in a request's context, and a [Store] commits
+// it together with the request's first change. The [Recorder] stores the records of calls that
 // change nothing, and counts denials. Package auditlog moves records from the store to the bucket.
 package audit
 

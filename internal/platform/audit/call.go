@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Call holds the record of a call in progress. It is safe for concurrent use.
-type Call struct {
+// call holds the record of a call in progress. It is safe for concurrent use.
+type call struct {
 	mu        sync.Mutex
 	record    Record
 	writes    map[string]store.Write // by transaction ID, because a retry must have the same content
@@ -20,12 +20,12 @@ type Call struct {
 
 type callsKey struct{}
 
-func callsIn(ctx context.Context) []*Call {
-	calls, _ := ctx.Value(callsKey{}).([]*Call)
+func callsIn(ctx context.Context) []*call {
+	calls, _ := ctx.Value(callsKey{}).([]*call)
 	return calls
 }
 
-func edit(ctx context.Context, f func(*Call)) {
+func edit(ctx context.Context, f func(*call)) {
 	for _, c := range callsIn(ctx) {
 		c.mu.Lock()
 		f(c)
@@ -35,13 +35,13 @@ func edit(ctx context.Context, f func(*Call)) {
 
 // Annotate changes the record of the call in ctx, if there is one. Use it before the call's commit,
 // for facts that the request does not contain.
-func Annotate(ctx context.Context, f func(*Record)) { edit(ctx, func(c *Call) { f(&c.record) }) }
+func Annotate(ctx context.Context, f func(*Record)) { edit(ctx, func(c *call) { f(&c.record) }) }
 
 // Skip omits the record of the call in ctx, unless the call commits a change or is denied.
-func Skip(ctx context.Context) { edit(ctx, func(c *Call) { c.skipped = true }) }
+func Skip(ctx context.Context) { edit(ctx, func(c *call) { c.skipped = true }) }
 
 // Forwarded omits the record of the call in ctx, because the leader records the call.
-func Forwarded(ctx context.Context) { edit(ctx, func(c *Call) { c.forwarded = true }) }
+func Forwarded(ctx context.Context) { edit(ctx, func(c *call) { c.forwarded = true }) }
 
 // Detach returns a context whose commits carry no record. Use it for a commit that only prepares a
 // call's effect.
@@ -49,7 +49,7 @@ func Detach(ctx context.Context) context.Context { return Batch(ctx) }
 
 // Batch returns a copy of ctx for a commit that holds the effects of several requests.
 func Batch(ctx context.Context, requests ...context.Context) context.Context {
-	var calls []*Call
+	var calls []*call
 	for _, request := range requests {
 		for _, c := range callsIn(request) {
 			if !slices.Contains(calls, c) {
@@ -61,7 +61,7 @@ func Batch(ctx context.Context, requests ...context.Context) context.Context {
 }
 
 // writeFor returns the write to add to a transaction, or false if another transaction has stored it.
-func (c *Call) writeFor(transactionID string) (store.Write, bool) {
+func (c *call) writeFor(transactionID string) (store.Write, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w, ok := c.writes[transactionID]
@@ -92,7 +92,7 @@ func (s Store) Apply(ctx context.Context, txn store.Transaction) (store.Result, 
 	}
 	result, err := s.Store.Apply(ctx, txn)
 	if err == nil {
-		edit(ctx, func(c *Call) { c.committed = true })
+		edit(ctx, func(c *call) { c.committed = true })
 	}
 	return result, err
 }

@@ -3,7 +3,6 @@ package audit
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -24,7 +23,8 @@ const (
 	maxBacklog   = 10_000
 	maxQueued    = 5000 // records held in memory while the store fails
 	maxBatch     = 500
-	writeTimeout = 2 * time.Second
+	writeTimeout = 2 * time.Second // how long a call or a shutdown waits for the store
+	flushTimeout = time.Minute
 	retryDelay   = 5 * time.Second
 )
 
@@ -49,8 +49,8 @@ func NewRecorder(s store.Store, log *slog.Logger) *Recorder {
 // Begin starts the record of a call, and returns the context for the call's work. Call end with the
 // call's result. Denied calls are aggregated unless recordDenied is set.
 func (rec *Recorder) Begin(ctx context.Context, r Record, recordDenied bool) (_ context.Context, end func(error)) {
-	c := &Call{record: stamp(r), writes: map[string]store.Write{}}
-	return context.WithValue(ctx, callsKey{}, []*Call{c}), func(err error) {
+	c := &call{record: stamp(r), writes: map[string]store.Write{}}
+	return context.WithValue(ctx, callsKey{}, []*call{c}), func(err error) {
 		c.mu.Lock()
 		r, committed, skipped, forwarded := c.record.withResult(err), c.committed, c.skipped, c.forwarded
 		c.mu.Unlock()
@@ -113,7 +113,7 @@ func (rec *Recorder) put(ctx context.Context, r Record) {
 	rec.mu.Lock()
 	failing := len(rec.queued) > 0
 	rec.mu.Unlock()
-	if failing || rec.commit(context.WithoutCancel(ctx), r) != nil {
+	if failing || rec.commit(context.WithoutCancel(ctx), writeTimeout, r) != nil {
 		rec.mu.Lock()
 		defer rec.mu.Unlock()
 		rec.enqueueLocked(r.bounded())
@@ -127,8 +127,8 @@ func (rec *Recorder) enqueueLocked(records ...Record) {
 	notify.Signal(rec.wake)
 }
 
-func (rec *Recorder) commit(ctx context.Context, records ...Record) error {
-	ctx, cancel := context.WithTimeout(Detach(ctx), writeTimeout)
+func (rec *Recorder) commit(ctx context.Context, timeout time.Duration, records ...Record) error {
+	ctx, cancel := context.WithTimeout(Detach(ctx), timeout)
 	defer cancel()
 	txn := store.Transaction{ID: ulid.Make().String()}
 	for _, r := range records {
@@ -162,7 +162,9 @@ func (rec *Recorder) Run(ctx context.Context) error {
 		}
 	}
 	rec.endWindow()
-	if err := rec.flush(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, store.ErrClosed) {
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
+	defer cancel()
+	if err := rec.flush(last); err != nil {
 		rec.log.Error("cannot store audit records before exiting", "records", len(rec.Unstored()), "error", err)
 	}
 	return nil
@@ -204,7 +206,7 @@ func (rec *Recorder) flush(ctx context.Context) error {
 		if len(batch) == 0 {
 			return nil
 		}
-		if err := rec.commit(ctx, batch...); err != nil {
+		if err := rec.commit(ctx, flushTimeout, batch...); err != nil {
 			return err
 		}
 		rec.mu.Lock()

@@ -100,7 +100,7 @@ func encodeSegment(h head, docs []store.Document, now time.Time, retention time.
 		oldest, newest = min(cmp.Or(oldest, id), id), max(newest, id)
 	}
 	var content bytes.Buffer
-	w := gzip.NewWriter(&content)
+	w, _ := gzip.NewWriterLevel(&content, gzip.BestSpeed) // the level is valid
 	_, writeErr := lines.WriteTo(w)
 	err = errors.Join(err, writeErr, w.Close())
 	number := previous.number + 1

@@ -89,6 +89,7 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(rec.Role, name) })
 	id, err := identity.Redeem(ctx, tokens, req, s.CA.TrustDomain(), s.Now())
 	if err != nil {
+		audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Anonymous }) // the client chose the name
 		return nil, joinError(err)
 	}
 	cert, err := s.CA.Sign(req.CSR, id)
