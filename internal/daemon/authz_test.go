@@ -46,6 +46,7 @@ var rpcAccess = []struct {
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
+	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken WhoAmI Logout", control: "operator"},
 	{methods: "SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup", control: "operator"},
