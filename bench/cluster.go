@@ -46,7 +46,9 @@ func (b *bench) startCluster(ctx context.Context, flags ...string) (*cluster, er
 	return p, nil
 }
 
-func (c *cluster) env() []string { return []string{"FAIRLEAD_DATA=" + c.data, "NO_COLOR=1"} }
+func (c *cluster) env() []string {
+	return []string{"FAIRLEAD_DATA=" + c.data, "FAIRLEAD_TOKEN=", "NO_COLOR=1"}
+}
 
 func (c *cluster) awaitServing(ctx context.Context) error {
 	err := c.await(ctx, "the startup banner", func() bool { return strings.Contains(c.out.String(), "fairlead is up") })

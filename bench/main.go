@@ -34,6 +34,7 @@ var benchmarks = []benchmark{
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
 	{"up", "startup time and idle memory", benchUp},
 	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"revoke", "time from revoking a token to its closed streams", benchRevoke},
 	{"largerun", "acceptance time and memory of a run of a million tasks", benchLargeRun},
 	{"autoscale", "a step from 0 to 200 concurrent requests", benchAutoscale},
 	{"wake", "first request to a service that is scaled to zero", benchWake},

@@ -311,6 +311,7 @@ func (l *outputBuffer) tail(n int) string {
 
 func (w *fixture) env() []string {
 	return append(os.Environ(), "FAIRLEAD_DATA="+w.data, "NO_COLOR=1",
+		"FAIRLEAD_CONFIG="+filepath.Join(w.data, "config.json"), "FAIRLEAD_TOKEN=",
 		"GORACE=atexit_sleep_ms=0 log_path="+filepath.Join(w.races, "race"))
 }
 

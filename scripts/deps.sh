@@ -17,10 +17,10 @@ case "${1:-}" in
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
 
-# The xDS clients are installed last, because they need package managers from Debian.
-xds_clients=(envoy)
+# These are installed last, because they need package managers from Debian.
+installed_last=(envoy)
 if [ "$1" = all ]; then
-  need+=(grpcurl javac mvn) xds_clients+=(grpc-python grpc-node grpc-java)
+  need+=(grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java oidc-node)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
@@ -127,6 +127,12 @@ install_grpc-node() {
     write_launcher grpc-node "env NODE_PATH='$dir/node_modules' node"
 }
 
+install_oidc-node() {
+  local dir=$cache/oidc-node
+  quietly npm install --prefix "$dir" --ignore-scripts --no-audit oidc-provider@9.16.1 &&
+    write_launcher oidc-node "env NODE_PATH='$dir/node_modules' node"
+}
+
 install_grpc-java() {
   local dir=$cache/grpc-java
   quietly mvn -B -f e2e/testdata/xds/pom.xml dependency:copy-dependencies -DoutputDirectory="$dir" &&
@@ -148,7 +154,7 @@ done
 if [ "${#packages[@]}" -gt 0 ]; then
   install_debian "${packages[@]}" || status=1
 fi
-for program in "${xds_clients[@]}"; do
+for program in "${installed_last[@]}"; do
   have "$program" || { echo "installing: $program" && "install_$program"; } || status=1
 done
 exit "$status"

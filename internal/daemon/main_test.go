@@ -43,7 +43,7 @@ func spawn(t *testing.T, args ...string) *child {
 func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
 	t.Helper()
 	c := &child{role: &role{t: t, out: newOutput(), done: make(chan struct{})}, cmd: osexec.Command(os.Args[0], args...)}
-	c.cmd.Env = append(os.Environ(), childEnv+"=1", "GORACE=atexit_sleep_ms=0")
+	c.cmd.Env = append(os.Environ(), childEnv+"=1", "FAIRLEAD_CONFIG="+t.TempDir()+"/config.json", "FAIRLEAD_TOKEN=", "GORACE=atexit_sleep_ms=0")
 	c.cmd.Stdout, c.cmd.Stderr = c.out, c.out
 	if wrap != nil {
 		wrap(c.cmd)

@@ -24,6 +24,7 @@ import (
 var internalAuditRules = map[string]rbac.Rule{
 	fairleadv1connect.IdentityServiceJoinProcedure:           {Audit: rbac.AuditCalls},
 	fairleadv1connect.AttestationServiceAttestProcedure:      {Audit: rbac.AuditCalls},
+	fairleadv1connect.LoginServiceLoginProcedure:             {Audit: rbac.AuditCalls},
 	fairleadv1connect.HostControlServiceFetchSecretProcedure: {Audit: rbac.AuditAttempts, Field: "name"},
 }
 
@@ -86,7 +87,7 @@ func describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
 		if rule.Field == "run" && job.IsRunName(r.Service) {
 			r.Service, r.Object = job.JobOf(r.Service), r.Service
 		}
-		for _, field := range []string{"instance", "name", "id"} {
+		for _, field := range []string{"instance", "name", "id", "user", "group"} {
 			if field != rule.Field {
 				r.Object = cmp.Or(r.Object, stringField(m, field))
 			}

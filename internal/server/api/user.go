@@ -131,11 +131,7 @@ func (a *userAPI) GetLoginParameters(ctx context.Context, _ *connect.Request[pb.
 }
 
 func (a *userAPI) Login(ctx context.Context, req *connect.Request[pb.LoginRequest]) (*connect.Response[pb.LoginResponse], error) {
-	login, err := a.users.VerifyLogin(ctx, req.Msg.GetIdToken())
-	if err != nil {
-		return nil, err
-	}
-	issued, err := a.users.StartSession(ctx, login)
+	issued, err := a.users.Login(ctx, req.Msg.GetIdToken())
 	return respond(&pb.LoginResponse{Issued: a.issuedProto(issued)}, err)
 }
 

@@ -11,8 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/openid"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -153,59 +155,63 @@ func (s *Service) CachedOIDC(ctx context.Context) (*OIDC, error) {
 	return nil, oidcNotConfigured()
 }
 
-// Login is a verified ID token that has not been exchanged yet.
-type Login struct {
-	// User is the name under which the session will act.
-	User string
+// Login exchanges an ID token for a session token.
+func (s *Service) Login(ctx context.Context, rawIDToken string) (issued Issued, err error) {
+	login, err := s.verifyLogin(ctx, rawIDToken)
+	if err == nil {
+		issued, err = s.startSession(ctx, login)
+	}
+	s.Authenticator.count("oidc", err)
+	return issued, err
+}
 
+// verifiedLogin is an ID token that has not been exchanged yet.
+type verifiedLogin struct {
+	user    string
 	groups  []string
 	idToken openid.IDToken
 	config  *OIDC
 }
 
-// VerifyLogin checks an ID token without reading the store.
-func (s *Service) VerifyLogin(ctx context.Context, rawIDToken string) (login Login, err error) {
-	defer func() {
-		if err != nil {
-			s.Authenticator.count("oidc", err)
-		}
-	}()
+// verifyLogin checks an ID token without reading the store.
+func (s *Service) verifyLogin(ctx context.Context, rawIDToken string) (login verifiedLogin, err error) {
 	if login.config, err = s.CachedOIDC(ctx); err != nil {
-		return Login{}, err
+		return verifiedLogin{}, err
 	}
 	login.idToken, err = s.verifier.Verify(ctx, login.config.Provider, rawIDToken)
 	switch {
 	case errors.Is(err, openid.ErrUnavailable):
-		return Login{}, errcode.Wrap(errcode.Unavailable, "retry later; existing sessions and tokens still work", err)
+		return verifiedLogin{}, errcode.Wrap(errcode.Unavailable, "retry later; existing sessions and tokens still work", err)
 	case errors.Is(err, openid.ErrExpired):
-		return Login{}, deny(ReasonTokenExpired, loginHint, "%w", err)
+		return verifiedLogin{}, deny(ReasonTokenExpired, loginHint, "%w", err)
 	case errors.Is(err, openid.ErrWrongAudience):
-		return Login{}, deny(ReasonWrongAudience, loginHint, "%w", err)
+		return verifiedLogin{}, deny(ReasonWrongAudience, loginHint, "%w", err)
 	case err != nil:
-		return Login{}, deny(ReasonTokenInvalid, loginHint, "%w", err)
+		return verifiedLogin{}, deny(ReasonTokenInvalid, loginHint, "%w", err)
 	case time.Since(login.idToken.IssuedAt).Abs() > maxIDTokenAge:
-		return Login{}, deny(ReasonTokenExpired, loginHint+", and check the clocks of the provider and the control plane",
+		return verifiedLogin{}, deny(ReasonTokenExpired, loginHint+", and check the clocks of the provider and the control plane",
 			"the ID token was issued at %s, more than %s from now", formatTime(login.idToken.IssuedAt), maxIDTokenAge)
 	}
-	if login.User, err = login.config.userName(login.idToken.Claims); err != nil {
-		return Login{}, err
+	if login.user, err = login.config.userName(login.idToken.Claims); err != nil {
+		return verifiedLogin{}, err
 	}
+	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(identity.User, login.user) })
 	login.groups = stringsOf(login.idToken.Claims[login.config.GroupsClaim])
-	if u := (&User{Name: login.User, Groups: login.groups}); len(login.config.grantsOf(u)) == 0 {
-		return Login{}, noGrantsError(u)
+	if u := (&User{Name: login.user, Groups: login.groups}); len(login.config.grantsOf(u)) == 0 {
+		return verifiedLogin{}, noGrantsError(u)
 	}
-	if u := s.Authenticator.cache.user(login.User); u != nil {
+	if u := s.Authenticator.cache.user(login.user); u != nil {
 		return login, u.checkUnused(login.idToken)
 	}
 	return login, nil
 }
 
-// StartSession exchanges a verified ID token for a session token.
-func (s *Service) StartSession(ctx context.Context, login Login) (Issued, error) {
-	issued := s.newToken(ctx, login.User, login.config.SessionTTL)
-	issued.CreatedBy, issued.Provider = login.User, login.config.ID
-	err := update(ctx, s, userPrefix+login.User, func(u *User) (*User, error) {
-		u = cmp.Or(u, &User{Name: login.User})
+func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued, error) {
+	issued := s.newToken(ctx, login.user, login.config.SessionTTL)
+	issued.CreatedBy, issued.Provider = login.user, login.config.ID
+	audit.Annotate(ctx, func(r *audit.Record) { r.Credential = issued.ID })
+	err := update(ctx, s, userPrefix+login.user, func(u *User) (*User, error) {
+		u = cmp.Or(u, &User{Name: login.user})
 		if err := u.checkUnused(login.idToken); err != nil {
 			return nil, err
 		}
@@ -218,7 +224,6 @@ func (s *Service) StartSession(ctx context.Context, login Login) (Issued, error)
 		u.addToken(issued.Token)
 		return u, nil
 	})
-	s.Authenticator.count("oidc", err)
 	return issued, err
 }
 

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -136,6 +137,7 @@ func (s *Service) Create(ctx context.Context, name string, grants rbac.Grants, t
 		return Issued{}, err
 	}
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	var tx records.Tx
 	tx.Put(kind, userPrefix+name, 0, User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
 	for _, operator := range slices.Compact([]string{name, replacementSuffix.ReplaceAllString(name, "")}) {
@@ -219,6 +221,7 @@ func (s *Service) CreateToken(ctx context.Context, name, description string, ttl
 	}
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
 	issued.Description = description
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	if caller := identity.PeerFromContext(ctx); caller.User != nil && caller.ID.Name == name && issued.ExpiresAt.After(caller.NotAfter) {
 		return Issued{}, withReason(ReasonLifetimeExceeded, errcode.New(errcode.Forbidden, "use a shorter --expires, or ask another admin",
 			"a token that you create for yourself cannot outlive your current one, which expires at %s", formatTime(caller.NotAfter)))
@@ -301,6 +304,7 @@ func update[T any](ctx context.Context, s *Service, name string, change func(*T)
 			return err
 		}
 		var tx records.Tx
+		tx.Essential = true // users must be able to log in and revoke tokens while the disk is full
 		if value == nil {
 			tx.Delete(kind, name, version)
 		} else {
