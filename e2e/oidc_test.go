@@ -122,7 +122,7 @@ func TestOIDC_LoginWithRealProvider(t *testing.T) {
 	laptop.expect(2, "services.deploy", "restart", "pay-api")
 
 	records := w.must("audit", "list").stdout
-	for _, want := range []string{`oidc:dev@example.com +Login .*ok`, `oidc:sales@example.com +Login .*NoGrants`, `Login .*EmailUnverified`, `oidc:dev@example.com +Logout`} {
+	for _, want := range []string{`oidc:dev@example.com .* Login .*ok`, `oidc:sales@example.com .* Login .*NoGrants`, `Login .*EmailUnverified`, `oidc:dev@example.com .* Logout`} {
 		if !regexp.MustCompile(want).MatchString(records) {
 			t.Errorf("no audit record matches %q:\n%s", want, records)
 		}
