@@ -120,7 +120,7 @@ func (cmd *identityAttestCmd) watch(c *invocation, cfg attest.Config) error {
 		})
 		c.out.line("accepting self-reports at http://%s%s", ln.Addr(), fleet.SelfReportPath)
 	}
-	sidecar.KeepIdentity(c.ctx, cmd.Dir, func(ctx context.Context) error { return cfg.WriteDir(ctx, cmd.Dir) }, revoked, log)
+	sidecar.KeepIdentity(c.ctx, cmd.Dir, cmd.Control, func(ctx context.Context) error { return cfg.WriteDir(ctx, cmd.Dir) }, revoked, log)
 	return nil
 }
 

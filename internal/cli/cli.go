@@ -92,6 +92,7 @@ type commands struct {
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
 	Token     tokenCmd     `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
 	Identity  identityCmd  `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
+	CA        caCmd        `cmd:"" name:"ca" minor:"" group:"Manage" help:"Show and rotate the certificate authority."`
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 

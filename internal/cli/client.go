@@ -45,6 +45,7 @@ type client struct {
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
 	bindings fairleadv1connect.BindingAPIServiceClient
+	ca       fairleadv1connect.CAAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
 	close    func()
 }
@@ -124,6 +125,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
+		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),

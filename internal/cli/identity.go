@@ -182,7 +182,7 @@ func (p *printer) printIdentity(creds *credential.Dir, dir string, revoked *bool
 
 type identityRenewCmd struct {
 	Dir   string `arg:"" help:"Identity directory."`
-	IfDue bool   `name:"if-due" help:"Renew only if a third of the certificate's lifetime has passed. Useful in a daily job."`
+	IfDue bool   `name:"if-due" help:"Renew only if a third of the certificate's lifetime has passed, or the CA is being rotated. Useful in a daily job."`
 }
 
 // Run renews a certificate. It authenticates with that certificate, not as an operator.
@@ -194,9 +194,11 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 	if creds.Managed() {
 		return errcode.New(errcode.Invalid, "", "cannot renew %s: it is managed by a host or by `fairlead identity attest`", cmd.Dir)
 	}
-	if cmd.IfDue && time.Now().Before(creds.RenewAt()) {
-		revoked, detail := c.checkRevoked(creds)
-		return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
+	if cmd.IfDue && !creds.Due() {
+		// Contacting the control plane also reveals a CA rotation.
+		if revoked, detail := c.checkRevoked(creds); !creds.Due() {
+			return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
+		}
 	}
 	address, err := c.tlsAddress()
 	if err != nil {

@@ -172,6 +172,7 @@ func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
 			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory", "the identity in %s is %s, which does not match --name %q", a.opts.IdentityDir, f.ID(), a.opts.Name)
 		}
 		a.identityDir = f
+		a.p.ops.Registry().MustRegister(enroll.ExpiryCollector(f.Role(), f.Name(), f))
 		return identity.Role(f.Role()), f.TLS(), nil
 	}
 	keys, err := openKeys(a.p, a.dir, identity.Agent, a.localJoin != nil)

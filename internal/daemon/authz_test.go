@@ -52,6 +52,8 @@ var rpcAccess = []struct {
 	{methods: "WatchRevocations", control: "gateway relay"},
 	{methods: "IssueService FetchArtifact FetchSecret SendLog Attach", control: "host"},
 	{methods: "LeaseJobTask FinishJobTask SettleAndLease ReleaseLeases Enqueue", control: "host"},
+	{methods: "RenewAssignments", control: "host"},
+	{methods: "GetCAStatus RetireCA GetTrustBundle RotateCA", control: "operator"},
 	{methods: "Exchange", gateway: "host"},
 	{methods: "WatchRoutes", control: "gateway"},
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},

@@ -11,6 +11,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc"
 
@@ -25,14 +26,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/sharedca"
 	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
@@ -45,6 +49,7 @@ type controlRole struct {
 	p           *process
 	opts        options.ControlPlane
 	ca          *identity.CA
+	rotation    *carotation.Manager
 	keys        *identity.Keystore
 	keyring     *keyring.Keyring
 	store       store.Store
@@ -73,6 +78,7 @@ type controlRole struct {
 	tlsServer            *http.Server
 	socketServer         *http.Server
 	serveTask            *task
+	rotationTask         *task
 	electionTask         *task
 	maintenanceTask      *task
 	revocationTask       *task
@@ -115,10 +121,13 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if err := c.claimBucket(ctx); err != nil {
 		return err
 	}
-	if err := c.openIdentity(apiAddr); err != nil {
+	if err := c.openKeyring(ctx); err != nil {
 		return err
 	}
-	if err := c.openKeyring(ctx); err != nil {
+	if err := c.loadRotatedCA(ctx); err != nil {
+		return err
+	}
+	if err := c.openIdentity(apiAddr); err != nil {
 		return err
 	}
 	return c.openDirBucket()
@@ -147,7 +156,7 @@ func (c *controlRole) logKeyError(ctx context.Context) {
 // resign gives up leadership but keeps serving. The next leader resumes unfinished operations. It is
 // idempotent.
 func (c *controlRole) resign() error {
-	return errors.Join(c.maintenanceTask.stop(), c.revocationTask.stop(), c.electionTask.stop())
+	return errors.Join(c.maintenanceTask.stop(), c.revocationTask.stop(), c.rotationTask.stop(), c.electionTask.stop())
 }
 
 // close gives up leadership, stops the servers and releases all resources, in that order.
@@ -239,6 +248,30 @@ func (c *controlRole) openCA(ctx context.Context) (err error) {
 		c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
 	}
 	return err
+}
+
+// loadRotatedCA applies the rotations in the store. A failure prevents startup, because the replica
+// would otherwise trust a retired root.
+func (c *controlRole) loadRotatedCA(ctx context.Context) error {
+	c.rotation = &carotation.Manager{Store: c.store, Keyring: c.keyring, CA: c.ca, Log: c.p.log.With("component", "ca")}
+	if c.opts.ReplaceCA {
+		return c.rotation.Discard(ctx)
+	}
+	return c.rotation.Sync(ctx)
+}
+
+// startRotation lets this replica follow and advance CA rotations, and exports the expiry metrics.
+func (c *controlRole) startRotation(ctx context.Context) {
+	host, _, _ := strings.Cut(processName(), "/")
+	_, port, _ := net.SplitHostPort(c.listenAddr)
+	c.rotation.Replica = host + ":" + port // unlike the process name, it survives a restart
+	c.rotation.Bound = c.api.Attestation.BoundIdentities
+	c.rotation.OwnVersion = func() uint64 {
+		own, _ := c.keys.Current() // issued at startup
+		return credential.CAVersion(own.Leaf)
+	}
+	c.p.ops.Registry().MustRegister(c.rotation, enroll.ExpiryCollector(string(identity.Control), "control", c.keys))
+	c.rotationTask = startTask(ctx, c.rotation.Run)
 }
 
 // openIdentity loads the replica's keystore and revocation list, and refreshes its credentials.

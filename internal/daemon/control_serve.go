@@ -56,7 +56,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
-		grpc.Creds(identity.ServerCredentials(c.revoked)),
+		grpc.Creds(c.keys.ServerCredentials(c.revoked)),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
@@ -72,6 +72,8 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	handler := c.leaderProxy.Wrap(c.api.Handler())
 	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.tlsServer.ConnState = c.keys.HTTPConnState()
+	c.startRotation(ctx)
 	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
@@ -106,16 +108,24 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
+	caVersion := c.ca.Roots().Version
 	for {
 		_, revoked := c.revoked.List()
+		rotated := c.ca.Changed()
 		if err := c.refreshCredentials(apiAddr); err != nil {
 			c.p.log.Error("cannot renew the control plane's credentials", "error", err)
+		}
+		if current := c.ca.Roots().Version; current != caVersion {
+			caVersion = current
+			c.leaderProxy.Close() // its connections use the previous certificate
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-revoked:
 			continue // the operator credential may need replacing
+		case <-rotated:
+			continue
 		case <-tick.C:
 		}
 		c.logKeyError(ctx) // another replica may have created the key since startup

@@ -467,6 +467,104 @@ func (x *IssueServiceResponse) GetBundlePem() []byte {
 	return nil
 }
 
+type RenewAssignmentsRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Tokens []string               `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// If set, the CA version that all of the host's certificates and tokens have reached.
+	CaVersion     uint64 `protobuf:"varint,2,opt,name=ca_version,json=caVersion,proto3" json:"ca_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewAssignmentsRequest) Reset() {
+	*x = RenewAssignmentsRequest{}
+	mi := &file_fairlead_v1_identity_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewAssignmentsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewAssignmentsRequest) ProtoMessage() {}
+
+func (x *RenewAssignmentsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_identity_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewAssignmentsRequest.ProtoReflect.Descriptor instead.
+func (*RenewAssignmentsRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RenewAssignmentsRequest) GetTokens() []string {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
+}
+
+func (x *RenewAssignmentsRequest) GetCaVersion() uint64 {
+	if x != nil {
+		return x.CaVersion
+	}
+	return 0
+}
+
+type RenewAssignmentsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of the request. A token that is not valid for the host is returned empty.
+	Tokens        []string `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewAssignmentsResponse) Reset() {
+	*x = RenewAssignmentsResponse{}
+	mi := &file_fairlead_v1_identity_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewAssignmentsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewAssignmentsResponse) ProtoMessage() {}
+
+func (x *RenewAssignmentsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_identity_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewAssignmentsResponse.ProtoReflect.Descriptor instead.
+func (*RenewAssignmentsResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RenewAssignmentsResponse) GetTokens() []string {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
+}
+
 type RevokeIdentityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Any role except control. The default is caller.
@@ -480,7 +578,7 @@ type RevokeIdentityRequest struct {
 
 func (x *RevokeIdentityRequest) Reset() {
 	*x = RevokeIdentityRequest{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[8]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -492,7 +590,7 @@ func (x *RevokeIdentityRequest) String() string {
 func (*RevokeIdentityRequest) ProtoMessage() {}
 
 func (x *RevokeIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[8]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -505,7 +603,7 @@ func (x *RevokeIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeIdentityRequest.ProtoReflect.Descriptor instead.
 func (*RevokeIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RevokeIdentityRequest) GetRole() string {
@@ -539,7 +637,7 @@ type RevokeIdentityResponse struct {
 
 func (x *RevokeIdentityResponse) Reset() {
 	*x = RevokeIdentityResponse{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[9]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +649,7 @@ func (x *RevokeIdentityResponse) String() string {
 func (*RevokeIdentityResponse) ProtoMessage() {}
 
 func (x *RevokeIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[9]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +662,7 @@ func (x *RevokeIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeIdentityResponse.ProtoReflect.Descriptor instead.
 func (*RevokeIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RevokeIdentityResponse) GetIdentity() string {
@@ -582,7 +680,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[10]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +692,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[10]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +705,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{12}
 }
 
 type ListIdentitiesResponse struct {
@@ -619,7 +717,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[11]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +729,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[11]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +742,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*IdentityRecord {
@@ -673,7 +771,7 @@ type IdentityRecord struct {
 
 func (x *IdentityRecord) Reset() {
 	*x = IdentityRecord{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +783,7 @@ func (x *IdentityRecord) String() string {
 func (*IdentityRecord) ProtoMessage() {}
 
 func (x *IdentityRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +796,7 @@ func (x *IdentityRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityRecord.ProtoReflect.Descriptor instead.
 func (*IdentityRecord) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *IdentityRecord) GetRole() string {
@@ -768,7 +866,7 @@ type WatchRevocationsRequest struct {
 
 func (x *WatchRevocationsRequest) Reset() {
 	*x = WatchRevocationsRequest{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +878,7 @@ func (x *WatchRevocationsRequest) String() string {
 func (*WatchRevocationsRequest) ProtoMessage() {}
 
 func (x *WatchRevocationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +891,7 @@ func (x *WatchRevocationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRevocationsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRevocationsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WatchRevocationsRequest) GetEnforced() []string {
@@ -813,7 +911,7 @@ type WatchRevocationsResponse struct {
 
 func (x *WatchRevocationsResponse) Reset() {
 	*x = WatchRevocationsResponse{}
-	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +923,7 @@ func (x *WatchRevocationsResponse) String() string {
 func (*WatchRevocationsResponse) ProtoMessage() {}
 
 func (x *WatchRevocationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
+	mi := &file_fairlead_v1_identity_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +936,7 @@ func (x *WatchRevocationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRevocationsResponse.ProtoReflect.Descriptor instead.
 func (*WatchRevocationsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WatchRevocationsResponse) GetRevoked() []string {
@@ -883,7 +981,13 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\x14IssueServiceResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
-	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"W\n" +
+	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"P\n" +
+	"\x17RenewAssignmentsRequest\x12\x16\n" +
+	"\x06tokens\x18\x01 \x03(\tR\x06tokens\x12\x1d\n" +
+	"\n" +
+	"ca_version\x18\x02 \x01(\x04R\tcaVersion\"2\n" +
+	"\x18RenewAssignmentsResponse\x12\x16\n" +
+	"\x06tokens\x18\x01 \x03(\tR\x06tokens\"W\n" +
 	"\x15RevokeIdentityRequest\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -909,12 +1013,13 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\x17WatchRevocationsRequest\x12\x1a\n" +
 	"\benforced\x18\x01 \x03(\tR\benforced\"4\n" +
 	"\x18WatchRevocationsResponse\x12\x18\n" +
-	"\arevoked\x18\x01 \x03(\tR\arevoked2\xce\x04\n" +
+	"\arevoked\x18\x01 \x03(\tR\arevoked2\xaf\x05\n" +
 	"\x0fIdentityService\x12;\n" +
 	"\x04Join\x12\x18.fairlead.v1.JoinRequest\x1a\x19.fairlead.v1.JoinResponse\x12>\n" +
 	"\x05Renew\x12\x19.fairlead.v1.RenewRequest\x1a\x1a.fairlead.v1.RenewResponse\x12P\n" +
 	"\vIssueCaller\x12\x1f.fairlead.v1.IssueCallerRequest\x1a .fairlead.v1.IssueCallerResponse\x12S\n" +
-	"\fIssueService\x12 .fairlead.v1.IssueServiceRequest\x1a!.fairlead.v1.IssueServiceResponse\x12Y\n" +
+	"\fIssueService\x12 .fairlead.v1.IssueServiceRequest\x1a!.fairlead.v1.IssueServiceResponse\x12_\n" +
+	"\x10RenewAssignments\x12$.fairlead.v1.RenewAssignmentsRequest\x1a%.fairlead.v1.RenewAssignmentsResponse\x12Y\n" +
 	"\x0eRevokeIdentity\x12\".fairlead.v1.RevokeIdentityRequest\x1a#.fairlead.v1.RevokeIdentityResponse\x12Y\n" +
 	"\x0eListIdentities\x12\".fairlead.v1.ListIdentitiesRequest\x1a#.fairlead.v1.ListIdentitiesResponse\x12a\n" +
 	"\x10WatchRevocations\x12$.fairlead.v1.WatchRevocationsRequest\x1a%.fairlead.v1.WatchRevocationsResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
@@ -931,7 +1036,7 @@ func file_fairlead_v1_identity_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_identity_proto_rawDescData
 }
 
-var file_fairlead_v1_identity_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_fairlead_v1_identity_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fairlead_v1_identity_proto_goTypes = []any{
 	(*JoinRequest)(nil),              // 0: fairlead.v1.JoinRequest
 	(*JoinResponse)(nil),             // 1: fairlead.v1.JoinResponse
@@ -941,35 +1046,39 @@ var file_fairlead_v1_identity_proto_goTypes = []any{
 	(*IssueCallerResponse)(nil),      // 5: fairlead.v1.IssueCallerResponse
 	(*IssueServiceRequest)(nil),      // 6: fairlead.v1.IssueServiceRequest
 	(*IssueServiceResponse)(nil),     // 7: fairlead.v1.IssueServiceResponse
-	(*RevokeIdentityRequest)(nil),    // 8: fairlead.v1.RevokeIdentityRequest
-	(*RevokeIdentityResponse)(nil),   // 9: fairlead.v1.RevokeIdentityResponse
-	(*ListIdentitiesRequest)(nil),    // 10: fairlead.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),   // 11: fairlead.v1.ListIdentitiesResponse
-	(*IdentityRecord)(nil),           // 12: fairlead.v1.IdentityRecord
-	(*WatchRevocationsRequest)(nil),  // 13: fairlead.v1.WatchRevocationsRequest
-	(*WatchRevocationsResponse)(nil), // 14: fairlead.v1.WatchRevocationsResponse
-	(*timestamppb.Timestamp)(nil),    // 15: google.protobuf.Timestamp
+	(*RenewAssignmentsRequest)(nil),  // 8: fairlead.v1.RenewAssignmentsRequest
+	(*RenewAssignmentsResponse)(nil), // 9: fairlead.v1.RenewAssignmentsResponse
+	(*RevokeIdentityRequest)(nil),    // 10: fairlead.v1.RevokeIdentityRequest
+	(*RevokeIdentityResponse)(nil),   // 11: fairlead.v1.RevokeIdentityResponse
+	(*ListIdentitiesRequest)(nil),    // 12: fairlead.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),   // 13: fairlead.v1.ListIdentitiesResponse
+	(*IdentityRecord)(nil),           // 14: fairlead.v1.IdentityRecord
+	(*WatchRevocationsRequest)(nil),  // 15: fairlead.v1.WatchRevocationsRequest
+	(*WatchRevocationsResponse)(nil), // 16: fairlead.v1.WatchRevocationsResponse
+	(*timestamppb.Timestamp)(nil),    // 17: google.protobuf.Timestamp
 }
 var file_fairlead_v1_identity_proto_depIdxs = []int32{
-	12, // 0: fairlead.v1.ListIdentitiesResponse.identities:type_name -> fairlead.v1.IdentityRecord
-	15, // 1: fairlead.v1.IdentityRecord.issued:type_name -> google.protobuf.Timestamp
-	15, // 2: fairlead.v1.IdentityRecord.revoked:type_name -> google.protobuf.Timestamp
+	14, // 0: fairlead.v1.ListIdentitiesResponse.identities:type_name -> fairlead.v1.IdentityRecord
+	17, // 1: fairlead.v1.IdentityRecord.issued:type_name -> google.protobuf.Timestamp
+	17, // 2: fairlead.v1.IdentityRecord.revoked:type_name -> google.protobuf.Timestamp
 	0,  // 3: fairlead.v1.IdentityService.Join:input_type -> fairlead.v1.JoinRequest
 	2,  // 4: fairlead.v1.IdentityService.Renew:input_type -> fairlead.v1.RenewRequest
 	4,  // 5: fairlead.v1.IdentityService.IssueCaller:input_type -> fairlead.v1.IssueCallerRequest
 	6,  // 6: fairlead.v1.IdentityService.IssueService:input_type -> fairlead.v1.IssueServiceRequest
-	8,  // 7: fairlead.v1.IdentityService.RevokeIdentity:input_type -> fairlead.v1.RevokeIdentityRequest
-	10, // 8: fairlead.v1.IdentityService.ListIdentities:input_type -> fairlead.v1.ListIdentitiesRequest
-	13, // 9: fairlead.v1.IdentityService.WatchRevocations:input_type -> fairlead.v1.WatchRevocationsRequest
-	1,  // 10: fairlead.v1.IdentityService.Join:output_type -> fairlead.v1.JoinResponse
-	3,  // 11: fairlead.v1.IdentityService.Renew:output_type -> fairlead.v1.RenewResponse
-	5,  // 12: fairlead.v1.IdentityService.IssueCaller:output_type -> fairlead.v1.IssueCallerResponse
-	7,  // 13: fairlead.v1.IdentityService.IssueService:output_type -> fairlead.v1.IssueServiceResponse
-	9,  // 14: fairlead.v1.IdentityService.RevokeIdentity:output_type -> fairlead.v1.RevokeIdentityResponse
-	11, // 15: fairlead.v1.IdentityService.ListIdentities:output_type -> fairlead.v1.ListIdentitiesResponse
-	14, // 16: fairlead.v1.IdentityService.WatchRevocations:output_type -> fairlead.v1.WatchRevocationsResponse
-	10, // [10:17] is the sub-list for method output_type
-	3,  // [3:10] is the sub-list for method input_type
+	8,  // 7: fairlead.v1.IdentityService.RenewAssignments:input_type -> fairlead.v1.RenewAssignmentsRequest
+	10, // 8: fairlead.v1.IdentityService.RevokeIdentity:input_type -> fairlead.v1.RevokeIdentityRequest
+	12, // 9: fairlead.v1.IdentityService.ListIdentities:input_type -> fairlead.v1.ListIdentitiesRequest
+	15, // 10: fairlead.v1.IdentityService.WatchRevocations:input_type -> fairlead.v1.WatchRevocationsRequest
+	1,  // 11: fairlead.v1.IdentityService.Join:output_type -> fairlead.v1.JoinResponse
+	3,  // 12: fairlead.v1.IdentityService.Renew:output_type -> fairlead.v1.RenewResponse
+	5,  // 13: fairlead.v1.IdentityService.IssueCaller:output_type -> fairlead.v1.IssueCallerResponse
+	7,  // 14: fairlead.v1.IdentityService.IssueService:output_type -> fairlead.v1.IssueServiceResponse
+	9,  // 15: fairlead.v1.IdentityService.RenewAssignments:output_type -> fairlead.v1.RenewAssignmentsResponse
+	11, // 16: fairlead.v1.IdentityService.RevokeIdentity:output_type -> fairlead.v1.RevokeIdentityResponse
+	13, // 17: fairlead.v1.IdentityService.ListIdentities:output_type -> fairlead.v1.ListIdentitiesResponse
+	16, // 18: fairlead.v1.IdentityService.WatchRevocations:output_type -> fairlead.v1.WatchRevocationsResponse
+	11, // [11:19] is the sub-list for method output_type
+	3,  // [3:11] is the sub-list for method input_type
 	3,  // [3:3] is the sub-list for extension type_name
 	3,  // [3:3] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
@@ -986,7 +1095,7 @@ func file_fairlead_v1_identity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_identity_proto_rawDesc), len(file_fairlead_v1_identity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

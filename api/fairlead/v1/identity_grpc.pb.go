@@ -23,6 +23,7 @@ const (
 	IdentityService_Renew_FullMethodName            = "/fairlead.v1.IdentityService/Renew"
 	IdentityService_IssueCaller_FullMethodName      = "/fairlead.v1.IdentityService/IssueCaller"
 	IdentityService_IssueService_FullMethodName     = "/fairlead.v1.IdentityService/IssueService"
+	IdentityService_RenewAssignments_FullMethodName = "/fairlead.v1.IdentityService/RenewAssignments"
 	IdentityService_RevokeIdentity_FullMethodName   = "/fairlead.v1.IdentityService/RevokeIdentity"
 	IdentityService_ListIdentities_FullMethodName   = "/fairlead.v1.IdentityService/ListIdentities"
 	IdentityService_WatchRevocations_FullMethodName = "/fairlead.v1.IdentityService/WatchRevocations"
@@ -45,6 +46,9 @@ type IdentityServiceClient interface {
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
 	IssueService(ctx context.Context, in *IssueServiceRequest, opts ...grpc.CallOption) (*IssueServiceResponse, error)
+	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
+	// host's progress.
+	RenewAssignments(ctx context.Context, in *RenewAssignmentsRequest, opts ...grpc.CallOption) (*RenewAssignmentsResponse, error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(ctx context.Context, in *RevokeIdentityRequest, opts ...grpc.CallOption) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
@@ -95,6 +99,16 @@ func (c *identityServiceClient) IssueService(ctx context.Context, in *IssueServi
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(IssueServiceResponse)
 	err := c.cc.Invoke(ctx, IdentityService_IssueService_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *identityServiceClient) RenewAssignments(ctx context.Context, in *RenewAssignmentsRequest, opts ...grpc.CallOption) (*RenewAssignmentsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewAssignmentsResponse)
+	err := c.cc.Invoke(ctx, IdentityService_RenewAssignments_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -157,6 +171,9 @@ type IdentityServiceServer interface {
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
 	IssueService(context.Context, *IssueServiceRequest) (*IssueServiceResponse, error)
+	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
+	// host's progress.
+	RenewAssignments(context.Context, *RenewAssignmentsRequest) (*RenewAssignmentsResponse, error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *RevokeIdentityRequest) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
@@ -184,6 +201,9 @@ func (UnimplementedIdentityServiceServer) IssueCaller(context.Context, *IssueCal
 }
 func (UnimplementedIdentityServiceServer) IssueService(context.Context, *IssueServiceRequest) (*IssueServiceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method IssueService not implemented")
+}
+func (UnimplementedIdentityServiceServer) RenewAssignments(context.Context, *RenewAssignmentsRequest) (*RenewAssignmentsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewAssignments not implemented")
 }
 func (UnimplementedIdentityServiceServer) RevokeIdentity(context.Context, *RevokeIdentityRequest) (*RevokeIdentityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeIdentity not implemented")
@@ -287,6 +307,24 @@ func _IdentityService_IssueService_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _IdentityService_RenewAssignments_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewAssignmentsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(IdentityServiceServer).RenewAssignments(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: IdentityService_RenewAssignments_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(IdentityServiceServer).RenewAssignments(ctx, req.(*RenewAssignmentsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _IdentityService_RevokeIdentity_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RevokeIdentityRequest)
 	if err := dec(in); err != nil {
@@ -356,6 +394,10 @@ var IdentityService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "IssueService",
 			Handler:    _IdentityService_IssueService_Handler,
+		},
+		{
+			MethodName: "RenewAssignments",
+			Handler:    _IdentityService_RenewAssignments_Handler,
 		},
 		{
 			MethodName: "RevokeIdentity",

@@ -23,7 +23,8 @@ keys:
   # A Secret with ca.crt, ca.key and secret.key. By default, the chart generates one at the first
   # install. Set this if your tool renders the chart without access to the cluster, as Argo CD does.
   existingSecret: ""
-  # The ca.crt of existingSecret. By default, it is read from the cluster.
+  # The roots with which pods verify the control plane: the ca.crt of existingSecret or, after a CA
+  # rotation, the output of `fairlead ca bundle`. By default, ca.crt is read from the cluster.
   caCertificate: ""
 
 # Fairlead's region, such as eu-west. It cannot be changed after the first start.

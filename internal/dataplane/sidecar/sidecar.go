@@ -5,8 +5,10 @@ package sidecar
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"time"
 
@@ -25,12 +27,14 @@ import (
 const (
 	// checkInterval is the longest time for which a due renewal or a revocation goes unnoticed.
 	checkInterval = 10 * time.Second
-	reportTimeout = 5 * time.Second
+	// rotationCheckInterval is the longest time for which a CA rotation goes unnoticed.
+	rotationCheckInterval = 2 * time.Minute
+	reportTimeout         = 5 * time.Second
 )
 
-// KeepIdentity calls attest at once, and again whenever the identity in dir is due for renewal or
-// revoked receives a value. It retries failures until ctx is done.
-func KeepIdentity(ctx context.Context, dir string, attest func(context.Context) error, revoked <-chan struct{}, log *slog.Logger) {
+// KeepIdentity calls attest at once, and again whenever the identity in dir is due for renewal,
+// one of servers shows a CA rotation, or revoked receives a value. It retries failures until ctx is done.
+func KeepIdentity(ctx context.Context, dir string, servers []string, attest func(context.Context) error, revoked <-chan struct{}, log *slog.Logger) {
 	creds, _ := credential.Open(dir) // it may not exist yet
 	backoff := retry.Backoff{Initial: time.Second, Max: 30 * time.Second, Jitter: retry.EqualJitter}
 	for ctx.Err() == nil {
@@ -43,13 +47,29 @@ func KeepIdentity(ctx context.Context, dir string, attest func(context.Context) 
 		}
 		backoff.Reset()
 		log.Info("certificate issued", "identity", creds.ID(), "until", creds.NotAfter())
+		checkAt := time.Now().Add(retry.EqualJitter(rotationCheckInterval))
 		for due := false; !due && retry.Sleep(ctx, checkInterval); {
 			select {
 			case <-revoked:
 				due = true
 			default:
-				due = !time.Now().Before(creds.RenewAt())
+				if time.Now().After(checkAt) {
+					observeCAVersion(ctx, creds, servers)
+					checkAt = time.Now().Add(retry.EqualJitter(rotationCheckInterval))
+				}
+				due = creds.Due()
 			}
+		}
+	}
+}
+
+// observeCAVersion makes a TLS handshake with the first server that answers, which updates creds.Due.
+func observeCAVersion(ctx context.Context, creds *credential.Dir, servers []string) {
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: reportTimeout}, Config: creds.TLS("control")}
+	for _, server := range servers {
+		if conn, err := dialer.DialContext(ctx, "tcp", server); err == nil {
+			_ = conn.Close() // only the handshake matters
+			return
 		}
 	}
 }

@@ -70,7 +70,7 @@ func TestKeepIdentity_OutlastsAnOutage(t *testing.T) {
 		var expires time.Time
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Minute)
 		defer cancel()
-		KeepIdentity(ctx, dir, func(context.Context) error {
+		KeepIdentity(ctx, dir, nil, func(context.Context) error {
 			if issued > 0 && time.Now().After(expires) {
 				t.Fatalf("the certificate expired after %s", time.Since(start))
 			}

@@ -216,6 +216,7 @@ func (h *Host) startMaintenance() {
 		every(timing.CertCheckInterval, func() {
 			services, _ := h.supervisor.resourcesInUse()
 			h.launcher.certs.Refresh(h.ctx, services)
+			h.launcher.certs.AdvanceRotation(h.ctx, services, slotTokens{h.supervisor})
 		})
 	}
 }

@@ -4,6 +4,8 @@
 package credential
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -46,20 +48,36 @@ func (c *Credential) Verifier(now time.Time) Verifier {
 	return Verifier{TrustDomain: c.Leaf.URIs[0].Host, Roots: c.Bundle, Now: now}
 }
 
+// bundleSeparator precedes the CA bundle in a file that also has intermediate certificates.
+const bundleSeparator = "Trusted roots:\n"
+
+// Combine encodes a certificate chain and a CA bundle as one file, for [FileNames] without a Bundle.
+func Combine(chain, bundle []*x509.Certificate) []byte {
+	content := EncodeCerts(chain...)
+	if len(chain) > 1 {
+		content = append(content, bundleSeparator...)
+	}
+	return append(content, EncodeCerts(bundle...)...)
+}
+
 // Parse decodes and validates the contents of a credential's files. Errors wrap ErrInvalid.
 func (n FileNames) Parse(f Files) (*Credential, error) {
 	key, err := ParseKey(f.Key)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Key, err)
 	}
-	chain, err := ParseCerts(f.Cert)
+	chainPEM, bundlePEM, separated := bytes.Cut(f.Cert, []byte(bundleSeparator))
+	chain, err := ParseCerts(chainPEM)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Cert, err)
 	}
 	c := &Credential{Key: key, Leaf: chain[0], Bundle: chain[1:], files: f}
 	if n.Bundle != "" {
-		if c.Bundle, err = ParseCerts(f.Bundle); err != nil {
-			return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, n.Bundle, err)
+		bundlePEM = f.Bundle
+	}
+	if n.Bundle != "" || separated {
+		if c.Bundle, err = ParseCerts(bundlePEM); err != nil {
+			return nil, fmt.Errorf("%w: %s: %w", ErrInvalid, cmp.Or(n.Bundle, n.Cert), err)
 		}
 	}
 	if !key.Matches(c.Leaf) {

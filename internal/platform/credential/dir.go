@@ -20,6 +20,7 @@ const replaceTimeout = time.Second
 // they change. Its accessors return zero values until a credential is loaded. It is safe for
 // concurrent use.
 type Dir struct {
+	ServerVersions
 	dir string
 
 	mu     sync.Mutex
@@ -136,6 +137,15 @@ func (d *Dir) NotAfter() time.Time {
 
 // RenewAt returns the time at which renewal is due.
 func (d *Dir) RenewAt() time.Time { return credentialField(d, (*Credential).RenewAt) }
+
+// Due reports whether the credential should be renewed now, because of its age or a CA rotation.
+// A rotation counts once for each TLS handshake that shows it.
+func (d *Dir) Due() bool {
+	c, err := d.Current()
+	highest, _ := d.get()
+	d.forget(highest)
+	return err != nil || !time.Now().Before(c.RenewAt()) || highest > CAVersion(c.Leaf)
+}
 
 // Managed reports whether another process, such as a host, renews the credential.
 func (d *Dir) Managed() bool {

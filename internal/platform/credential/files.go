@@ -21,8 +21,8 @@ const (
 // defaultFileNames applies to the credentials of applications: the caller and service roles.
 var defaultFileNames = FileNames{Key: FileKey, Cert: FileCert, Bundle: FileBundle, publicCerts: true}
 
-// FileNames names the files that store a credential. If Bundle is empty, the CA certificates follow
-// the leaf in the Cert file, and are part of the chain that TLS peers receive.
+// FileNames names the files that store a credential. If Bundle is empty, the Cert file has the format
+// of [Combine]. TLS peers then receive the intermediates or, if there are none, the CA certificates.
 type FileNames struct {
 	Key, Cert, Bundle string
 

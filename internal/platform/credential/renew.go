@@ -79,7 +79,7 @@ func Renew(ctx context.Context, s Store, sign SignFunc) error {
 	return nil
 }
 
-// Renewer renews a credential whenever it is due. All fields are optional.
+// Renewer renews a credential whenever it is due, or a server has a higher [CAVersion]. All fields are optional.
 type Renewer struct {
 	Paused  func() bool // suspends renewal while it returns true
 	OnRenew func(*Credential)
@@ -102,20 +102,30 @@ func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 		r.Jitter = retry.EqualJitter
 	}
 	backoff := retry.Backoff{Initial: 5 * time.Second, Max: 10 * time.Minute, Jitter: r.Jitter}
+	servers := serverVersionsOf(s)
 	for ctx.Err() == nil {
 		c, err := s.Current()
 		if err != nil {
 			return err
 		}
 		wait := min(time.Until(c.RenewAt()), recheckInterval)
+		serverVersion, raised := servers.get()
+		if serverVersion > CAVersion(c.Leaf) {
+			wait = 0
+		}
 		if r.Paused != nil && r.Paused() {
 			wait = recheckInterval
 		}
 		if wait > 0 {
-			retry.Sleep(ctx, wait)
+			select {
+			case <-time.After(wait):
+			case <-raised:
+			case <-ctx.Done():
+			}
 			continue
 		}
 		if err = r.renewOnce(ctx, s, sign); err == nil {
+			servers.forget(serverVersion)
 			backoff.Reset()
 			continue
 		}

@@ -39,7 +39,11 @@ func ClientTLS(s Source, now func() time.Time, roles ...string) *tls.Config {
 			if err != nil {
 				return err
 			}
-			return c.Verifier(now()).VerifyServer(cs.PeerCertificates, roles...)
+			if err := c.Verifier(now()).VerifyServer(cs.PeerCertificates, roles...); err != nil {
+				return err
+			}
+			serverVersionsOf(s).observe(CAVersion(cs.PeerCertificates[0]))
+			return nil
 		},
 	}
 }
@@ -89,7 +93,7 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 		at = leaf.NotAfter
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: newCertPool(v.Roots), Intermediates: newCertPool(chain[1:]), CurrentTime: at,
+		Roots: newRootPool(v.Roots), Intermediates: newCertPool(chain[1:]), CurrentTime: at,
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
@@ -99,6 +103,17 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 		return fmt.Errorf("cannot verify the certificate of %s: %w", id, err)
 	}
 	return nil
+}
+
+// newRootPool ignores the roots' path length limits, so that any root can sign its successor.
+func newRootPool(roots []*x509.Certificate) *x509.CertPool {
+	p := x509.NewCertPool()
+	for _, root := range roots {
+		unlimited := *root
+		unlimited.MaxPathLen, unlimited.MaxPathLenZero = -1, false
+		p.AddCert(&unlimited)
+	}
+	return p
 }
 
 func newCertPool(certs []*x509.Certificate) *x509.CertPool {

@@ -8,14 +8,17 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // SignAssignment signs payload, which assigns an instance to a host, and returns a token with both
 // payload and signature. Signing is deterministic: the same payload always gives the same token.
 func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
-	signature, err := ca.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
+	signature, err := ca.Roots().key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
 	if err != nil {
 		return "", fmt.Errorf("cannot sign assignment: %w", err)
 	}
@@ -25,7 +28,20 @@ func (ca *CA) SignAssignment(payload []byte) (string, error) {
 // VerifyAssignment checks that this CA signed a token that assigns an instance to a host, and returns
 // the token's payload.
 func (ca *CA) VerifyAssignment(token string) ([]byte, error) {
-	return verifySignedToken(token, ca.cert)
+	return verifySignedToken(token, ca.Roots().Trusted...)
+}
+
+// VerifyPastAssignment is like [CA.VerifyAssignment], but also accepts the signatures of retired
+// roots. It is only for reading the logs of instances that exited before a rotation.
+func (ca *CA) VerifyPastAssignment(token string) ([]byte, error) {
+	roots := ca.Roots()
+	return verifySignedToken(token, slices.Concat(roots.Trusted, roots.chain)...)
+}
+
+// AssignmentIsCurrent reports whether token needs no new signature for the CA version of c.
+func AssignmentIsCurrent(c *credential.Credential, token string) bool {
+	_, err := verifySignedToken(token, c.Bundle[0])
+	return err == nil
 }
 
 // VerifyAssignment checks that a trusted CA signed token, and returns the token's payload, which

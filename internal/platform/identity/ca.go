@@ -2,8 +2,6 @@ package identity
 
 import (
 	"cmp"
-	"crypto/ecdsa"
-	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
@@ -12,10 +10,13 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
 const (
@@ -36,17 +37,21 @@ type CAOptions struct {
 	Lifetime    time.Duration    // validity of issued certificates; default DefaultLifetime
 	Now         func() time.Time // defaults to time.Now
 	// Shared allows concurrent use of the directory by other processes that also set Shared. This is
-	// safe because the files never change after creation.
+	// safe because the only file that changes is replaced atomically.
 	Shared bool
 }
 
-// CA is the built-in certificate authority. Its key is kept in a dedicated directory, never in the
-// control plane's database. It is safe for concurrent use.
+// CA is the built-in certificate authority. Its keys are kept in a dedicated directory. It is safe for concurrent use.
 type CA struct {
 	opt  CAOptions
-	key  credential.Key
-	cert *x509.Certificate
-	lock *os.File // lock on the CA's directory; nil after Close
+	key  credential.Key    // of the first root
+	cert *x509.Certificate // the first root
+	lock *os.File          // lock on the CA's directory; nil after Close
+
+	writableDir string // empty on a read-only mount
+	adoptMu     sync.Mutex
+	roots       atomic.Pointer[Roots]
+	changed     notify.Broadcast
 }
 
 // HasCA reports whether dir contains a CA key.
@@ -101,7 +106,11 @@ func (ca *CA) open(dir string) error {
 	if err := ca.loadKey(filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)); err != nil {
 		return err
 	}
-	return ca.loadCert(filepath.Join(dir, fileCACert))
+	if err := ca.loadCert(filepath.Join(dir, fileCACert)); err != nil {
+		return err
+	}
+	ca.writableDir = dir
+	return ca.loadRoots(dir, credential.ReadPrivate)
 }
 
 // loadReadOnly loads a CA from a read-only mount, such as a Kubernetes Secret. It needs no lock, because
@@ -117,7 +126,10 @@ func (ca *CA) loadReadOnly(dir string) error {
 	if err := ca.parseKey(keyPath, key); err != nil {
 		return err
 	}
-	return ca.parseCert(certPath, cert)
+	if err := ca.parseCert(certPath, cert); err != nil {
+		return err
+	}
+	return ca.loadRoots(dir, os.ReadFile)
 }
 
 // loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
@@ -150,7 +162,7 @@ func (ca *CA) loadCert(path string) error {
 		return err
 	}
 	if content == nil {
-		if ca.cert, err = ca.selfSign(); err != nil {
+		if ca.cert, err = ca.selfSign(ca.key, "Fairlead CA"); err != nil {
 			return err
 		}
 		return fsutil.WriteFile(path, credential.EncodeCerts(ca.cert))
@@ -178,32 +190,22 @@ func (ca *CA) checkTrustDomain() error {
 	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", ca.cert.URIs, ca.opt.TrustDomain)
 }
 
-func (ca *CA) selfSign() (*x509.Certificate, error) {
+func (ca *CA) selfSign(key credential.Key, name string) (*x509.Certificate, error) {
 	id := ID{TrustDomain: ca.opt.TrustDomain, Role: Control, Name: "ca"}
 	if err := id.validate(); err != nil {
 		return nil, err
 	}
 	now := ca.opt.Now()
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: "Fairlead CA for " + ca.opt.TrustDomain},
+		Subject:               pkix.Name{CommonName: name + " for " + ca.opt.TrustDomain},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: ca.opt.TrustDomain}},
 		NotBefore:             now.Add(-credential.Backdate),
 		NotAfter:              now.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
-		MaxPathLenZero:        true,
 	}
-	return ca.signCertificate(template, template, &ca.key.Private.PublicKey)
-}
-
-func (ca *CA) signCertificate(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
-	// CreateCertificate generates a random serial number.
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, ca.key.Private)
-	if err != nil {
-		return nil, fmt.Errorf("cannot sign certificate: %w", err)
-	}
-	return x509.ParseCertificate(der)
+	return signCertificate(template, template, &key.Private.PublicKey, key)
 }
 
 // Close releases the directory lock.
@@ -219,8 +221,11 @@ func (ca *CA) Close() error {
 // TrustDomain returns the trust domain of the CA's certificates.
 func (ca *CA) TrustDomain() string { return ca.opt.TrustDomain }
 
-// Fingerprint returns the SHA-256 hash of the CA's public key, in hex.
-func (ca *CA) Fingerprint() string { return credential.Fingerprint(ca.cert) }
+// Origin returns the fingerprint of the CA's first root. It identifies the CA across rotations.
+func (ca *CA) Origin() string { return credential.Fingerprint(ca.cert) }
 
-// Bundle returns the CA certificate as PEM.
-func (ca *CA) Bundle() []byte { return credential.EncodeCerts(ca.cert) }
+// Fingerprint returns the SHA-256 hash of the signing root's public key, in hex.
+func (ca *CA) Fingerprint() string { return credential.Fingerprint(ca.Roots().Trusted[0]) }
+
+// Bundle returns the trusted roots as PEM.
+func (ca *CA) Bundle() []byte { return ca.Roots().Bundle() }

@@ -16,7 +16,7 @@ import (
 
 // ClientCredentials returns gRPC credentials that accept servers with one of the expected roles.
 func ClientCredentials(k *Keystore, expect ...Role) credentials.TransportCredentials {
-	return credentials.NewTLS(k.ClientTLS(expect...))
+	return clientCreds{credentials.NewTLS(k.ClientTLS(expect...)), k}
 }
 
 // NamedClientCredentials is like [ClientCredentials], but also verifies the server's name.
@@ -34,24 +34,44 @@ func NamedClientCredentials(k *Keystore, role Role, name string) credentials.Tra
 		}
 		return err
 	}
-	return credentials.NewTLS(cfg)
+	return clientCreds{credentials.NewTLS(cfg), k}
+}
+
+// clientCreds closes a connection when the root of the server's certificate is retired.
+type clientCreds struct {
+	credentials.TransportCredentials
+	keys *Keystore
+}
+
+func (c clientCreds) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, raw)
+	if err != nil {
+		return nil, nil, err
+	}
+	untrack := c.keys.track(&peerConn{conn: conn, chain: info.(credentials.TLSInfo).State.PeerCertificates})
+	return &trackedConn{conn, untrack}, info, nil
+}
+
+func (c clientCreds) Clone() credentials.TransportCredentials {
+	return clientCreds{c.TransportCredentials.Clone(), c.keys}
 }
 
 // ServerCredentials returns gRPC credentials for a listener that has already completed the TLS
 // handshake. They accept only peers that pass [MayUseInternalGRPC]. Each connection is closed when
-// its certificate expires or is revoked.
-func ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
-	return serverCreds{revoked: revoked}
+// its certificate expires or is revoked, and at each step of a CA rotation.
+func (k *Keystore) ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
+	return serverCreds{keys: k, revoked: revoked}
 }
 
 // TLSServerCredentials returns gRPC server credentials for a plain TCP listener. They perform the TLS
-// handshake and then check the peer as [ServerCredentials] does.
+// handshake and then check the peer as [Keystore.ServerCredentials] does.
 func (k *Keystore) TLSServerCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
-	return serverCreds{tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}
+	return serverCreds{keys: k, tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}
 }
 
 type serverCreds struct {
+	keys      *Keystore
 	tlsConfig *tls.Config     // nil if the listener performs the handshake
 	revoked   *RevocationList // may be nil
 }
@@ -81,7 +101,13 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		SPIFFEID:       &url.URL{Scheme: "spiffe", Host: p.ID.TrustDomain, Path: "/" + string(p.ID.Role) + "/" + p.ID.Name},
 	}
 	stop := c.revoked.OnRevoke(p, func() { _ = conn.Close() })
-	return closeAfter(conn, p.NotAfter.Sub(now()), stop), info, nil
+	untrack := c.keys.track(&peerConn{conn: conn, chain: cs.PeerCertificates, notify: true})
+	expiry := time.AfterFunc(p.NotAfter.Sub(now()), func() { _ = conn.Close() })
+	return &trackedConn{conn, func() {
+		expiry.Stop()
+		stop()
+		untrack()
+	}}, info, nil
 }
 
 // MayUseInternalGRPC reports whether the peer may use the internal gRPC services: it negotiated HTTP/2 and has an
@@ -117,21 +143,3 @@ func (c serverCreds) Info() credentials.ProtocolInfo {
 func (c serverCreds) Clone() credentials.TransportCredentials { return c }
 
 func (c serverCreds) OverrideServerName(string) error { return nil }
-
-// expiringConn closes itself when the peer's certificate expires.
-type expiringConn struct {
-	net.Conn
-	timer      *time.Timer
-	unregister func() // removes the revocation callback
-}
-
-// closeAfter wraps conn so that it closes after d. The wrapper's Close also calls unregister.
-func closeAfter(conn net.Conn, d time.Duration, unregister func()) net.Conn {
-	return &expiringConn{conn, time.AfterFunc(d, func() { _ = conn.Close() }), unregister}
-}
-
-func (c *expiringConn) Close() error {
-	c.timer.Stop()
-	c.unregister()
-	return c.Conn.Close()
-}

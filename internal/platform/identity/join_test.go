@@ -73,7 +73,7 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 	control.now = now
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	first, second := tlssplit.Splitter{Match: MayUseInternalGRPC}.Split(ln, control.ServerTLS(ServerOptions{}))
-	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)))
+	rpc := grpc.NewServer(grpc.Creds(control.ServerCredentials(nil)))
 	fairleadv1.RegisterIdentityServiceServer(rpc, i)
 	_, handler := fairleadv1connect.NewIdentityServiceHandler(connectIssuer{issuer: i})
 	web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

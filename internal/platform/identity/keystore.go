@@ -50,11 +50,13 @@ func ResetIfCorrupt(onCorrupt func(error)) KeystoreOption {
 // Keystore holds the key and certificate of a Fairlead process, such as a host. The key is generated
 // once and survives renewals. It is safe for concurrent use, but only by a single process.
 type Keystore struct {
+	credential.ServerVersions
 	dir       string
 	now       func() time.Time
 	role      Role        // the role that certificates must have; empty accepts any
 	onCorrupt func(error) // if nil, corrupt files are an error
 	sessions  sessionCache
+	conns     connSet
 
 	mu      sync.Mutex
 	key     credential.Key         // zero until the first NewCSR
@@ -192,7 +194,7 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	if err := cmp.Or(certErr, bundleErr); err != nil {
 		return fmt.Errorf("cannot install certificate: %w", err)
 	}
-	content := credential.EncodeCerts(append(chain[:1], bundle...)...)
+	content := credential.Combine(chain, bundle)
 	c, err := keystoreFileNames.Parse(credential.Files{Key: k.key.PEM, Cert: content})
 	if err == nil {
 		err = k.validateCredentialLocked(c)
@@ -202,6 +204,9 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	}
 	if err := fsutil.WriteFile(filepath.Join(k.dir, fileIdentity), content); err != nil {
 		return err
+	}
+	if version := credential.CAVersion(c.Leaf); k.current != nil && version != credential.CAVersion(k.current.Leaf) {
+		time.AfterFunc(sweepDelay, func() { k.sweep(version) })
 	}
 	k.current = c
 	k.sessions.reset() // a resumed session would keep using the old certificate

@@ -8,16 +8,18 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // Peer is the authenticated remote side of a connection. The zero value is an anonymous peer.
 type Peer struct {
-	ID       ID
-	Expired  bool // the certificate has expired, so the peer may only renew it
-	NotAfter time.Time
-	Serial   string // certificate serial number, in hex
-	Local    bool   // authenticated by the permissions of a Unix socket
-	Host     string // for a service identity, the host to which it was issued
+	ID        ID
+	Expired   bool // the certificate has expired, so the peer may only renew it
+	NotAfter  time.Time
+	Serial    string // certificate serial number, in hex
+	CAVersion uint64 // of the certificate; see credential.CAVersion
+	Local     bool   // authenticated by the permissions of a Unix socket
+	Host      string // for a service identity, the host to which it was issued
 
 	Attestation Attestation
 	// User is set if the peer presented a bearer token. ID.Role is then [User].
@@ -91,11 +93,12 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 		host = leaf.Subject.OrganizationalUnit[0]
 	}
 	return Peer{
-		ID:       id,
-		Host:     host,
-		Expired:  now.After(leaf.NotAfter),
-		NotAfter: leaf.NotAfter,
-		Serial:   leaf.SerialNumber.Text(16),
+		ID:        id,
+		Host:      host,
+		Expired:   now.After(leaf.NotAfter),
+		NotAfter:  leaf.NotAfter,
+		CAVersion: credential.CAVersion(leaf),
+		Serial:    leaf.SerialNumber.Text(16),
 
 		Attestation: ParseAttestation(leaf.Subject.Organization),
 	}, nil

@@ -1,13 +1,13 @@
 package identity
 
 import (
-	"crypto/ecdsa"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
 	"net"
 	"net/url"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
@@ -35,6 +35,7 @@ func WithAltNames(hosts ...string) SignOption {
 }
 
 // Sign issues a certificate for id and the request's public key. It ignores any names in the request.
+// After a rotation, the result also has the certificates that link it to former roots.
 func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err := id.validate(); err != nil {
 		return nil, fmt.Errorf("cannot sign certificate: %w", err)
@@ -46,34 +47,37 @@ func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	template, err := ca.certificateTemplate(id, opts)
+	roots := ca.Roots()
+	template, err := ca.certificateTemplate(roots, id, opts)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	// credential.ParseCSR accepts only ECDSA keys.
-	cert, err := ca.signCertificate(template, ca.cert, csr.PublicKey.(*ecdsa.PublicKey))
+	cert, err := signCertificate(template, roots.Trusted[0], csr.PublicKey, roots.key)
 	if err != nil {
 		return nil, err
 	}
-	return credential.EncodeCerts(cert), nil
+	return append(credential.EncodeCerts(cert), credential.EncodeCerts(roots.chain...)...), nil
 }
 
-func (ca *CA) certificateTemplate(id ID, opts []SignOption) (*x509.Certificate, error) {
-	now := ca.opt.Now()
-	if now.Before(ca.cert.NotBefore) || !now.Before(ca.cert.NotAfter) {
-		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: ca.cert, Now: now})
+func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509.Certificate, error) {
+	now, root := ca.opt.Now(), roots.Trusted[0]
+	if now.Before(root.NotBefore) || !now.Before(root.NotAfter) {
+		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: root, Now: now})
 	}
 	t := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: string(id.Role) + " " + id.Name},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: id.TrustDomain, Path: "/" + string(id.Role) + "/" + id.Name}},
-		NotBefore:             slices.MaxFunc([]time.Time{now.Add(-credential.Backdate), ca.cert.NotBefore}, time.Time.Compare),
-		NotAfter:              slices.MinFunc([]time.Time{now.Add(ca.opt.Lifetime), ca.cert.NotAfter}, time.Time.Compare),
+		NotBefore:             slices.MaxFunc([]time.Time{now.Add(-credential.Backdate), root.NotBefore}, time.Time.Compare),
+		NotAfter:              slices.MinFunc([]time.Time{now.Add(ca.opt.Lifetime), root.NotAfter}, time.Time.Compare),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
 	if len(t.Subject.CommonName) > 64 {
 		t.Subject.CommonName = t.Subject.CommonName[:64] // X.520 limit
+	}
+	if roots.Version > 0 {
+		t.Subject.SerialNumber = strconv.FormatUint(roots.Version, 10) // see credential.CAVersion
 	}
 	var s signOptions
 	for _, o := range opts {
@@ -134,7 +138,7 @@ func (ca *CA) NewCredential(id ID) (credential.Files, error) {
 }
 
 // EnsureControlPlaneCert issues the control plane's own certificate if it is missing, due for renewal or from
-// another CA. host is the name or IP address on which the API listens.
+// another CA or CA version. host is the name or IP address on which the API listens.
 func (ca *CA) EnsureControlPlaneCert(k *Keystore, host string) error {
 	if c, err := k.Current(); err == nil && ca.isFresh(c) {
 		return nil
@@ -145,10 +149,14 @@ func (ca *CA) EnsureControlPlaneCert(k *Keystore, host string) error {
 	return ca.Issue(k, ID{TrustDomain: ca.TrustDomain(), Role: Control, Name: "control"}, WithAltNames(host))
 }
 
-// Issued reports whether this CA issued c.
-func (ca *CA) Issued(c *credential.Credential) bool { return ca.key.Matches(c.Bundle[0]) }
+// Issued reports whether one of the CA's trusted roots signed c.
+func (ca *CA) Issued(c *credential.Credential) bool {
+	return slices.ContainsFunc(ca.Roots().Trusted, func(root *x509.Certificate) bool {
+		return c.Leaf.CheckSignatureFrom(root) == nil
+	})
+}
 
-// isFresh reports whether this CA issued c and c is not yet due for renewal.
+// isFresh reports whether this version of the CA issued c, and c is not yet due for renewal.
 func (ca *CA) isFresh(c *credential.Credential) bool {
-	return ca.Issued(c) && ca.opt.Now().Before(c.RenewAt())
+	return ca.Issued(c) && credential.CAVersion(c.Leaf) == ca.Roots().Version && ca.opt.Now().Before(c.RenewAt())
 }

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -69,7 +70,7 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 	if len(protos) == 0 {
 		protos = []string{"h2", "http/1.1"}
 	}
-	return withLeafCheck(&tls.Config{
+	return withLeafCheck(k.withVersionedTickets(&tls.Config{
 		MinVersion: tls.VersionTLS13,
 		Time:       k.now,
 		NextProtos: protos,
@@ -92,7 +93,31 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 			}
 			return c.Verifier(k.now()).VerifyChain(cs.PeerCertificates)
 		},
-	})
+	}))
+}
+
+// withVersionedTickets makes a server refuse to resume sessions from another CA version. A client that
+// resumes a session does not receive the server's certificate, so it would not notice a rotation.
+func (k *Keystore) withVersionedTickets(cfg *tls.Config) *tls.Config {
+	label := func() []byte {
+		c, err := k.Current()
+		if err != nil {
+			return nil
+		}
+		return fmt.Appendf(nil, "fairlead CA version %d", credential.CAVersion(c.Leaf))
+	}
+	cfg.WrapSession = func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
+		s.Extra = [][]byte{label()}
+		return cfg.EncryptTicket(cs, s)
+	}
+	cfg.UnwrapSession = func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
+		s, err := cfg.DecryptTicket(ticket, cs)
+		if s == nil || len(s.Extra) != 1 || !bytes.Equal(s.Extra[0], label()) {
+			return nil, err
+		}
+		return s, nil
+	}
+	return cfg
 }
 
 // bootstrapTLS returns the client configuration for joining. It presents no certificate, and trusts

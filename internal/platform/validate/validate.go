@@ -52,6 +52,7 @@ var stringRules = map[string]stringRule{
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
 	"security_token":                 singleLine(maxCSRBytes),
+	"RenewAssignmentsRequest.tokens": singleLine(maxTextBytes),
 	"assignment_token":               singleLine(maxTextBytes),
 	"detail":                         singleLine(maxTextBytes),
 	"exit_status":                    singleLine(maxTextBytes),

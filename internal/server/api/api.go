@@ -37,6 +37,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/view"
@@ -88,6 +89,8 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Rotation rotates CA. If it is nil, CAAPIService is not served.
+	Rotation *carotation.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -191,6 +194,7 @@ type API struct {
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
+	rotation  *carotation.Manager
 	log       *slog.Logger
 }
 
@@ -249,6 +253,9 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
+	if a.rotation = c.Rotation; a.rotation != nil {
+		a.Enrollment.SyncCA = a.rotation.Sync
+	}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
@@ -277,6 +284,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.rotation != nil {
+		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
+	}
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))

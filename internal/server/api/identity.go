@@ -97,6 +97,12 @@ func (i identityGRPC) IssueService(ctx context.Context, m *fairleadv1.IssueServi
 	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
+// RenewAssignments signs a host's assignment tokens again during a CA rotation.
+func (i identityGRPC) RenewAssignments(ctx context.Context, m *fairleadv1.RenewAssignmentsRequest) (*fairleadv1.RenewAssignmentsResponse, error) {
+	tokens, err := i.api.enrollment.RenewAssignments(ctx, m.GetTokens(), m.GetCaVersion())
+	return &fairleadv1.RenewAssignmentsResponse{Tokens: tokens}, errcode.ToGRPC(WithErrorCode(err))
+}
+
 func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Request[fairleadv1.RevokeIdentityRequest]) (*connect.Response[fairleadv1.RevokeIdentityResponse], error) {
 	subject := req.Msg.GetName()
 	if req.Msg.GetRole() != "" {

@@ -230,6 +230,17 @@ func (s *Service) ListBindings(ctx context.Context) (out []*pb.Binding, _ error)
 	return out, err
 }
 
+// BoundIdentities lists the services and callers that have a binding. The IDs have no trust domain.
+func (s *Service) BoundIdentities(ctx context.Context) (ids []identity.ID, _ error) {
+	all, err := records.List[binding](ctx, s.enrollment.Store, kindBinding, "")
+	for _, b := range all {
+		if b.Identity != "" {
+			ids = append(ids, identity.ID{Role: b.Role, Name: b.Identity})
+		}
+	}
+	return ids, err
+}
+
 func (s *Service) faultOf(ctx context.Context, b binding) error {
 	if s.isRevoked(b) {
 		return remote.Errorf(remote.Misconfigured, "bind it again, or unbind it", "the binding is revoked, probably because it was restored from a backup")

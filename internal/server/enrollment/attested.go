@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -40,12 +41,12 @@ func (s *Service) IssueAttested(ctx context.Context, g Grant) ([]byte, error) {
 		}
 		opts = append(opts, identity.WithAltNames(g.HostName))
 	}
-	cert, err := s.CA.Sign(g.CSR, identity.ID{TrustDomain: s.CA.TrustDomain(), Role: g.Role, Name: g.Name}, opts...)
+	cert, leaf, err := s.sign(ctx, g.CSR, identity.ID{TrustDomain: s.CA.TrustDomain(), Role: g.Role, Name: g.Name}, opts...)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+		return nil, err
 	}
 	if g.Owner != "" {
-		if err := s.claimForOwner(ctx, g); err != nil {
+		if err := s.claimForOwner(ctx, g, credential.CAVersion(leaf)); err != nil {
 			return nil, err
 		}
 	}
@@ -53,7 +54,7 @@ func (s *Service) IssueAttested(ctx context.Context, g Grant) ([]byte, error) {
 }
 
 // claimForOwner reserves a name for a workload, unless a join token or another workload has used it.
-func (s *Service) claimForOwner(ctx context.Context, g Grant) error {
+func (s *Service) claimForOwner(ctx context.Context, g Grant, caVersion uint64) error {
 	key := issuedRecordKey(g.Role, g.Name)
 	rec, version, found, err := records.Get[IssuedIdentity](ctx, s.Store, key.Kind, key.Name)
 	if err == nil && !found {
@@ -66,7 +67,7 @@ func (s *Service) claimForOwner(ctx context.Context, g Grant) error {
 		return err
 	}
 	var tx records.Tx
-	tx.Put(key.Kind, key.Name, version, IssuedIdentity{Role: g.Role, Name: g.Name, At: s.Now(), By: "attestation", Owner: g.Owner, Count: 1})
+	tx.Put(key.Kind, key.Name, version, IssuedIdentity{Role: g.Role, Name: g.Name, At: s.Now(), By: "attestation", Owner: g.Owner, Count: 1, CAVersion: caVersion})
 	return tx.Commit(ctx, s.Store)
 }
 

@@ -4,6 +4,7 @@ package enrollment
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"log/slog"
 	"net"
 	"sync"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -21,9 +23,11 @@ import (
 // CA signs identity certificates.
 type CA interface {
 	Sign(csrPEM []byte, id identity.ID, opts ...identity.SignOption) ([]byte, error)
-	// Bundle returns the CA certificate as PEM.
+	SignAssignment(payload []byte) (string, error)
+	VerifyAssignment(token string) ([]byte, error)
+	// Bundle returns the trusted roots as PEM.
 	Bundle() []byte
-	// Fingerprint returns the SHA-256 hash of the CA's public key, in hex.
+	// Fingerprint returns the SHA-256 hash of the signing root's public key, in hex.
 	Fingerprint() string
 	TrustDomain() string
 }
@@ -33,6 +37,8 @@ type CA interface {
 type Service struct {
 	Store store.Store
 	CA    CA
+	// SyncCA, if set, brings CA up to date with the other replicas. It is called before signing.
+	SyncCA func(context.Context) error
 	// Revocations is this server's copy of the revocation list.
 	Revocations *identity.RevocationList
 	// Subscribed reports whether an identity is subscribed to endpoint updates.
@@ -77,12 +83,15 @@ func (s *Service) Renew(ctx context.Context, csr []byte, hostName string) ([]byt
 		}
 		opts = append(opts, identity.WithAltNames(hostName))
 	}
-	cert, err := s.CA.Sign(csr, p.ID, opts...)
+	cert, leaf, err := s.sign(ctx, csr, p.ID, opts...)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+		return nil, err
 	}
 	// Check the store, because this replica's revocation list may be a second out of date.
 	if err := s.checkNotRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
+		return nil, err
+	}
+	if err := s.recordRenewal(ctx, p, leaf); err != nil {
 		return nil, err
 	}
 	if hostName != "" {
@@ -115,11 +124,11 @@ func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reis
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Caller, Name: name}
-	cert, err := s.CA.Sign(csr, id)
+	cert, leaf, err := s.sign(ctx, csr, id)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+		return nil, err
 	}
-	if err := s.claimName(ctx, id, "", reissue); err != nil {
+	if err := s.claimName(ctx, id, leaf, "", reissue); err != nil {
 		return nil, err
 	}
 	s.Log.Info("caller identity issued", "identity", id.String(), "by", peerName(ctx))
@@ -142,11 +151,8 @@ func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]
 		return nil, err
 	}
 	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Service, Name: name}
-	cert, err := s.CA.Sign(csr, id, identity.ForHost(p.ID.Name))
-	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
-	}
-	return cert, nil
+	cert, _, err := s.sign(ctx, csr, id, identity.ForHost(p.ID.Name))
+	return cert, err
 }
 
 // IssuedIdentity records that a certificate was issued for an identity, which reserves its name.
@@ -158,6 +164,10 @@ type IssuedIdentity struct {
 	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
 	Owner string        `json:"owner,omitempty"` // the workload, if it joined by attestation
 	Count uint32        `json:"count"`           // times issued, excluding renewals
+
+	// Expires and CAVersion describe the latest certificate. A caller's are updated only in a CA rotation.
+	Expires   time.Time `json:"expires,omitzero"`
+	CAVersion uint64    `json:"caVersion,omitempty"`
 }
 
 func issuedRecordKey(role identity.Role, name string) store.Key {
@@ -167,7 +177,7 @@ func issuedRecordKey(role identity.Role, name string) store.Key {
 // claimName reserves an identity's name in the store. Of several concurrent claims, only one
 // succeeds. A name that is already in use is an error unless reissue is set. tokenID is the join
 // token, if any.
-func (s *Service) claimName(ctx context.Context, id identity.ID, tokenID string, reissue bool) error {
+func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Certificate, tokenID string, reissue bool) error {
 	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
@@ -189,6 +199,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, tokenID string,
 	tx.RequireVersion(service.KindRevoked, key.Name, 0)
 	tx.Put(key.Kind, key.Name, version, IssuedIdentity{
 		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: tokenID, Count: rec.Count + 1,
+		Expires: leaf.NotAfter, CAVersion: credential.CAVersion(leaf),
 	})
 	err = tx.Commit(ctx, s.Store)
 	if store.AsConflict(err) != nil {

@@ -87,11 +87,11 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	if err != nil {
 		return nil, joinError(err)
 	}
-	cert, err := s.CA.Sign(req.CSR, id)
+	cert, leaf, err := s.sign(ctx, req.CSR, id)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+		return nil, err
 	}
-	if err := s.claimName(ctx, id, tok.ID, rec.Name != ""); err != nil {
+	if err := s.claimName(ctx, id, leaf, tok.ID, rec.Name != ""); err != nil {
 		return nil, err
 	}
 	s.Log.Info("join token redeemed", "identity", id.String(), "token", tok.ID)

@@ -18,6 +18,8 @@ import (
 type Signer interface {
 	SignAssignment(payload []byte) (string, error)
 	VerifyAssignment(token string) ([]byte, error)
+	// VerifyPastAssignment also accepts tokens from before a CA rotation, which log files keep.
+	VerifyPastAssignment(token string) ([]byte, error)
 }
 
 // These limit the number and size of the unauthorized instance reports remembered for each host.
@@ -147,7 +149,7 @@ func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
 		if l.GetInstance() != f.lastInstanceID {
 			f.lastInstanceID = l.GetInstance()
 			// On error the placement is empty and matches no service.
-			f.lastPlacement, _ = fleet.TokenVerifier(signer.VerifyAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, f.lastInstanceID)
+			f.lastPlacement, _ = fleet.TokenVerifier(signer.VerifyPastAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, f.lastInstanceID)
 		}
 		return f.lastPlacement.Service != serviceName || f.lastPlacement.Revision != l.GetRevision()
 	})

@@ -11,8 +11,9 @@ import (
 // PlainSigner uses the payload as the token.
 type PlainSigner struct{}
 
-func (PlainSigner) SignAssignment(payload []byte) (string, error) { return string(payload), nil }
-func (PlainSigner) VerifyAssignment(token string) ([]byte, error) { return []byte(token), nil }
+func (PlainSigner) SignAssignment(payload []byte) (string, error)     { return string(payload), nil }
+func (PlainSigner) VerifyAssignment(token string) ([]byte, error)     { return []byte(token), nil }
+func (PlainSigner) VerifyPastAssignment(token string) ([]byte, error) { return []byte(token), nil }
 
 func TestLogFilter_DropsUnassignedOutput(t *testing.T) {
 	line := func(host, name string) *pb.LogLine {

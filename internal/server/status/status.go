@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -28,6 +29,7 @@ type Reader struct {
 	Sinks         *sinks.Manager
 	Jobs          *jobcontroller.Controller
 	Queues        *taskqueue.Manager
+	Rotation      *carotation.Manager
 	GatewayStates func() []routing.GatewayState
 }
 
@@ -44,6 +46,7 @@ func (r Reader) Alerts() []alert.Alert {
 	out = append(out, r.Jobs.Alerts()...)
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	out = append(out, r.Queues.Alerts()...)
+	out = append(out, r.Rotation.Alerts()...)
 	if r.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !r.Leading() {

@@ -43,6 +43,9 @@ const (
 	// IdentityServiceIssueServiceProcedure is the fully-qualified name of the IdentityService's
 	// IssueService RPC.
 	IdentityServiceIssueServiceProcedure = "/fairlead.v1.IdentityService/IssueService"
+	// IdentityServiceRenewAssignmentsProcedure is the fully-qualified name of the IdentityService's
+	// RenewAssignments RPC.
+	IdentityServiceRenewAssignmentsProcedure = "/fairlead.v1.IdentityService/RenewAssignments"
 	// IdentityServiceRevokeIdentityProcedure is the fully-qualified name of the IdentityService's
 	// RevokeIdentity RPC.
 	IdentityServiceRevokeIdentityProcedure = "/fairlead.v1.IdentityService/RevokeIdentity"
@@ -67,6 +70,9 @@ type IdentityServiceClient interface {
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
 	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
+	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
+	// host's progress.
+	RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
@@ -110,6 +116,12 @@ func NewIdentityServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(identityServiceMethods.ByName("IssueService")),
 			connect.WithClientOptions(opts...),
 		),
+		renewAssignments: connect.NewClient[v1.RenewAssignmentsRequest, v1.RenewAssignmentsResponse](
+			httpClient,
+			baseURL+IdentityServiceRenewAssignmentsProcedure,
+			connect.WithSchema(identityServiceMethods.ByName("RenewAssignments")),
+			connect.WithClientOptions(opts...),
+		),
 		revokeIdentity: connect.NewClient[v1.RevokeIdentityRequest, v1.RevokeIdentityResponse](
 			httpClient,
 			baseURL+IdentityServiceRevokeIdentityProcedure,
@@ -137,6 +149,7 @@ type identityServiceClient struct {
 	renew            *connect.Client[v1.RenewRequest, v1.RenewResponse]
 	issueCaller      *connect.Client[v1.IssueCallerRequest, v1.IssueCallerResponse]
 	issueService     *connect.Client[v1.IssueServiceRequest, v1.IssueServiceResponse]
+	renewAssignments *connect.Client[v1.RenewAssignmentsRequest, v1.RenewAssignmentsResponse]
 	revokeIdentity   *connect.Client[v1.RevokeIdentityRequest, v1.RevokeIdentityResponse]
 	listIdentities   *connect.Client[v1.ListIdentitiesRequest, v1.ListIdentitiesResponse]
 	watchRevocations *connect.Client[v1.WatchRevocationsRequest, v1.WatchRevocationsResponse]
@@ -160,6 +173,11 @@ func (c *identityServiceClient) IssueCaller(ctx context.Context, req *connect.Re
 // IssueService calls fairlead.v1.IdentityService.IssueService.
 func (c *identityServiceClient) IssueService(ctx context.Context, req *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error) {
 	return c.issueService.CallUnary(ctx, req)
+}
+
+// RenewAssignments calls fairlead.v1.IdentityService.RenewAssignments.
+func (c *identityServiceClient) RenewAssignments(ctx context.Context, req *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error) {
+	return c.renewAssignments.CallUnary(ctx, req)
 }
 
 // RevokeIdentity calls fairlead.v1.IdentityService.RevokeIdentity.
@@ -190,6 +208,9 @@ type IdentityServiceHandler interface {
 	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
 	// of the service.
 	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
+	// RenewAssignments signs a host's assignment tokens again during a CA rotation, and records the
+	// host's progress.
+	RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error)
 	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
@@ -229,6 +250,12 @@ func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.Handl
 		connect.WithSchema(identityServiceMethods.ByName("IssueService")),
 		connect.WithHandlerOptions(opts...),
 	)
+	identityServiceRenewAssignmentsHandler := connect.NewUnaryHandler(
+		IdentityServiceRenewAssignmentsProcedure,
+		svc.RenewAssignments,
+		connect.WithSchema(identityServiceMethods.ByName("RenewAssignments")),
+		connect.WithHandlerOptions(opts...),
+	)
 	identityServiceRevokeIdentityHandler := connect.NewUnaryHandler(
 		IdentityServiceRevokeIdentityProcedure,
 		svc.RevokeIdentity,
@@ -257,6 +284,8 @@ func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.Handl
 			identityServiceIssueCallerHandler.ServeHTTP(w, r)
 		case IdentityServiceIssueServiceProcedure:
 			identityServiceIssueServiceHandler.ServeHTTP(w, r)
+		case IdentityServiceRenewAssignmentsProcedure:
+			identityServiceRenewAssignmentsHandler.ServeHTTP(w, r)
 		case IdentityServiceRevokeIdentityProcedure:
 			identityServiceRevokeIdentityHandler.ServeHTTP(w, r)
 		case IdentityServiceListIdentitiesProcedure:
@@ -286,6 +315,10 @@ func (UnimplementedIdentityServiceHandler) IssueCaller(context.Context, *connect
 
 func (UnimplementedIdentityServiceHandler) IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.IssueService is not implemented"))
+}
+
+func (UnimplementedIdentityServiceHandler) RenewAssignments(context.Context, *connect.Request[v1.RenewAssignmentsRequest]) (*connect.Response[v1.RenewAssignmentsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.RenewAssignments is not implemented"))
 }
 
 func (UnimplementedIdentityServiceHandler) RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error) {

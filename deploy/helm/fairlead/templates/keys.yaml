@@ -17,7 +17,7 @@ immutable: true
 data: {{ toJson $keys }}
 {{- end }}
 ---
-{{- $certificate := get $keys "ca.crt" | b64dec | default .Values.keys.caCertificate }}
+{{- $certificate := .Values.keys.caCertificate | default (get $keys "ca.crt" | b64dec) }}
 {{- if not $certificate }}
 {{- fail (printf "cannot read ca.crt from the Secret %s in namespace %s: create the Secret, or set keys.caCertificate" $name .Release.Namespace) }}
 {{- end }}

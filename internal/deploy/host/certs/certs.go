@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -33,6 +34,8 @@ type Issuer struct {
 	// Bundle returns the CAs that the host trusts, in PEM. Certificates issued with a different bundle
 	// are replaced. If nil, that check is skipped.
 	Bundle func() ([]byte, error)
+	// Rotation, if set, takes part in CA rotations.
+	Rotation *Rotation
 }
 
 const (
@@ -63,6 +66,8 @@ type Manager struct {
 
 	mu     sync.Mutex           // serializes renewals
 	outage logthrottle.Throttle // limits warnings while renewals fail
+
+	rotationOutage logthrottle.Throttle // used only by AdvanceRotation
 
 	// Refresh uses these to skip unchanged certificates, since verifying one is expensive.
 	verifiedUntil map[string]time.Time // by service
@@ -131,6 +136,28 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	}
 }
 
+// AdvanceRotation does the host's part of a CA rotation. Call it after [Manager.Refresh].
+func (m *Manager) AdvanceRotation(ctx context.Context, services map[string][]Instance, assignments Assignments) {
+	if m.Issuer.Rotation == nil {
+		return
+	}
+	err := m.Issuer.Rotation.Advance(ctx, assignments, func(bundle []byte) bool {
+		for service, instances := range services {
+			// A service without a certificate does not depend on the old root.
+			files, err := credential.Load(m.serviceDir(service))
+			if err == nil && (!issuedWith(files, bundle) || slices.ContainsFunc(instances, m.missedRenewal)) {
+				return false
+			}
+		}
+		return true
+	})
+	if err == nil {
+		m.rotationOutage.RecordSuccess(time.Now())
+	} else if ctx.Err() == nil && m.rotationOutage.RecordFailure(time.Now()) {
+		m.Log.Warn("cannot move this host to the current CA; will retry", "error", err)
+	}
+}
+
 // missedRenewal reports whether the instance's copy is older than the cached certificate, as when
 // that was issued while the instance was starting, or just before the host crashed.
 func (m *Manager) missedRenewal(inst Instance) bool {
@@ -150,10 +177,16 @@ func (m *Manager) untilRenewal(service string, trusted []byte) time.Duration {
 		return 0
 	}
 	files, err := credential.Load(m.serviceDir(service))
-	if err == nil && trusted != nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), trusted) {
+	if err == nil && trusted != nil && !issuedWith(files, trusted) {
 		return 0
 	}
 	return time.Until(cert.RenewAt())
+}
+
+// issuedWith reports whether files has the given bundle, and a certificate from its signing root.
+func issuedWith(files credential.Files, bundle []byte) bool {
+	c, err := files.Parse()
+	return err == nil && bytes.Equal(bytes.TrimSpace(files.Bundle), bytes.TrimSpace(bundle)) && c.Leaf.CheckSignatureFrom(c.Bundle[0]) == nil
 }
 
 // trustedBundle returns the CAs that the host trusts, or nil if they are unknown.
@@ -206,7 +239,7 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
 func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
-	return Issuer{Bundle: keys.Bundle, Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
+	return Issuer{Bundle: keys.Bundle, Rotation: remoteRotation(keys, servers), Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
 		for _, address := range servers {
 			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
 				return cert, bundle, err

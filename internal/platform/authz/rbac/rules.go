@@ -155,6 +155,11 @@ var rules = map[string]Rule{
 	"IdentityService/RevokeIdentity": writeCluster(ManageIdentities),
 	"IdentityService/ListIdentities": readCluster(ReadCluster),
 
+	"CAAPIService/GetCAStatus":    readCluster(ManageIdentities),
+	"CAAPIService/RotateCA":       writeCluster(ManageIdentities),
+	"CAAPIService/RetireCA":       writeCluster(ManageIdentities),
+	"CAAPIService/GetTrustBundle": {Permission: ReadServices, Scope: AnyScope},
+
 	"BindingAPIService/SetBinding":    writeCluster(ManageIdentities),
 	"BindingAPIService/DeleteBinding": writeCluster(ManageIdentities),
 	"BindingAPIService/ListBindings":  readCluster(ReadCluster),

@@ -50,6 +50,7 @@ const (
 	procJoin         = "fairlead.v1.IdentityService/Join"
 	procRenew        = "fairlead.v1.IdentityService/Renew"
 	procIssueService = "fairlead.v1.IdentityService/IssueService"
+	procAssignments  = "fairlead.v1.IdentityService/RenewAssignments"
 	procRevocations  = "fairlead.v1.IdentityService/WatchRevocations"
 	procSubscribe    = "fairlead.v1.SubscriptionService/*"
 	procReport       = "fairlead.v1.EvidenceService/ReportOutcomes"
@@ -66,7 +67,7 @@ func Rules() []Rule {
 	return []Rule{
 		{Anonymous, SocketControl, []string{procJoin, procAttest}},
 		{Expired, SocketControl, []string{procRenew}},
-		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", "fairlead.v1.QueueWorkerService/*", procIssueService, procRenew}},
+		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", "fairlead.v1.QueueWorkerService/*", procIssueService, procAssignments, procRenew}},
 		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", "fairlead.v1.ACMEStorageService/*", procSubscribe, procReport, procRevocations, procRenew}},
 		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procReportMerged, procRevocations, procRenew}},
 		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},

@@ -106,7 +106,7 @@ func startServer(t *testing.T, change func(*testServer)) *testServer {
 	split := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: slog.New(slog.DiscardHandler)}
 	roles, others := split.Split(ln, cfg)
 	guard := Guard{Socket: SocketControl, Now: p.serverNow.now}
-	rpc := grpc.NewServer(grpc.Creds(identity.ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary),
+	rpc := grpc.NewServer(grpc.Creds(p.control.ServerCredentials(nil)), grpc.UnaryInterceptor(guard.Unary),
 		grpc.StreamInterceptor(guard.Stream), grpc.UnknownServiceHandler(echoStream))
 	rpc.RegisterService(echoService(), nil)
 	web := &http.Server{Handler: guard.HTTP(http.HandlerFunc(echoHTTP))}

@@ -14,6 +14,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -108,16 +109,25 @@ func (c Config) Signer(r Request) credential.SignFunc {
 func (c Config) attest(ctx context.Context, server string, roots []*x509.Certificate, req *pb.AttestRequest) (*pb.AttestResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
+	var serverChain atomic.Pointer[[]*x509.Certificate]
 	transport := NewTransport(&tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // VerifyConnection checks the SPIFFE ID instead of the host name
 		VerifyConnection: func(cs tls.ConnectionState) error {
+			serverChain.Store(&cs.PeerCertificates)
 			return credential.Verifier{Roots: roots, Now: time.Now()}.VerifyServer(cs.PeerCertificates, string(identity.Control))
 		},
 	})
 	defer transport.CloseIdleConnections()
 	client := fairleadv1connect.NewAttestationServiceClient(&http.Client{Transport: transport}, "https://"+server)
-	if err := c.addProof(ctx, client, roots, req); err != nil {
+	// After a rotation, the root that signs may be newer than those in the file.
+	isServerCA := func(fingerprint string) bool {
+		chain := *serverChain.Load()
+		return slices.ContainsFunc(slices.Concat(roots, chain[1:]), func(ca *x509.Certificate) bool {
+			return credential.Fingerprint(ca) == fingerprint && chain[0].CheckSignatureFrom(ca) == nil
+		})
+	}
+	if err := c.addProof(ctx, client, isServerCA, req); err != nil {
 		return nil, err
 	}
 	resp, err := client.Attest(ctx, connect.NewRequest(req))
@@ -135,7 +145,7 @@ func NewTransport(cfg *tls.Config) *http.Transport {
 	}
 }
 
-func (c Config) addProof(ctx context.Context, client fairleadv1connect.AttestationServiceClient, roots []*x509.Certificate, req *pb.AttestRequest) error {
+func (c Config) addProof(ctx context.Context, client fairleadv1connect.AttestationServiceClient, isServerCA func(fingerprint string) bool, req *pb.AttestRequest) error {
 	if source := c.source(); source != "" {
 		token, err := c.readToken()
 		req.Proof = &pb.AttestRequest_Kubernetes{Kubernetes: &pb.KubernetesProof{Source: source, Jwt: token}}
@@ -146,10 +156,8 @@ func (c Config) addProof(ctx context.Context, client fairleadv1connect.Attestati
 		return err
 	}
 	// Otherwise this server could obtain a proof that is valid in another cluster.
-	if !slices.ContainsFunc(roots, func(root *x509.Certificate) bool {
-		return credential.Fingerprint(root) == params.Msg.GetCaFingerprint()
-	}) {
-		return fmt.Errorf("the server requested a proof for a CA that is not in %s", c.CABundle)
+	if !isServerCA(params.Msg.GetCaFingerprint()) {
+		return errors.New("the server requested a proof for a CA other than its own")
 	}
 	proof, err := SignSTSRequest(ctx, params.Msg, req.GetCsrPem())
 	req.Proof = &pb.AttestRequest_Aws{Aws: proof}

@@ -3,6 +3,7 @@
 package enroll
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -95,7 +96,7 @@ type Enroller struct {
 	caMismatch error // set while the control plane uses a different CA
 }
 
-// New returns an Enroller and registers its metric and readiness check. Whenever connected reports no
+// New returns an Enroller and registers its metrics and readiness check. Whenever connected reports no
 // connection to the control plane, the Enroller checks whether the cluster's CA was replaced.
 func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Enroller {
 	role := string(cfg.Role)
@@ -105,7 +106,7 @@ func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.L
 		Help:        "1 while the control plane uses a different certificate authority than this role.",
 		ConstLabels: prometheus.Labels{"role": role, "name": cfg.Name},
 	})
-	ops.Registry().MustRegister(e.mismatchGauge)
+	ops.Registry().MustRegister(e.mismatchGauge, ExpiryCollector(role, cfg.Name, keys))
 	ops.AddCheck("identity of "+role+" "+cfg.Name, e.checkReady)
 	return e
 }
@@ -253,19 +254,34 @@ func (e *Enroller) Run(ctx context.Context) error {
 	return nil
 }
 
-// detectCAMismatch returns an error if the control plane presents a certificate from an untrusted CA.
-// It returns nil if no server is reachable.
+// detectCAMismatch returns an error if the control plane presents a certificate from an untrusted CA,
+// or has retired the root of this process's certificate. It returns nil if no server is reachable.
 func (e *Enroller) detectCAMismatch(ctx context.Context) error {
 	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: e.Keys.ClientTLS(identity.Control)}
 	for _, address := range e.cfg.Servers {
 		conn, err := dialer.DialContext(ctx, "tcp", address)
 		if err == nil {
-			_ = conn.Close() // only the handshake matters
-			return nil
+			defer conn.Close()
+			return e.checkRootAccepted(conn.(*tls.Conn))
 		}
 		if errors.Is(err, credential.ErrUntrusted) {
 			return fmt.Errorf("control plane at %s: %w", address, err)
 		}
+	}
+	return nil
+}
+
+// checkRootAccepted returns an error if the server has another root and rejects this process's
+// certificate. TLS 1.3 reports that at the first read.
+func (e *Enroller) checkRootAccepted(conn *tls.Conn) error {
+	own, err := e.Keys.Current()
+	if err != nil || bytes.Equal(own.Leaf.RawIssuer, conn.ConnectionState().PeerCertificates[0].RawIssuer) {
+		return nil
+	}
+	_ = conn.SetReadDeadline(time.Now().Add(retryInterval)) // fails only if the read does too
+	_, err = conn.Read(make([]byte, 1))
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
+		return fmt.Errorf("control plane at %s: the root that signed this process's certificate was retired: %w", conn.RemoteAddr(), err)
 	}
 	return nil
 }

@@ -45,13 +45,13 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 		return nil, recorded.caMismatchError(dir + " contains no CA")
 	}
 	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true})
-	if err != nil || a.Fingerprint() == recorded.Fingerprint {
+	if err != nil || a.Origin() == recorded.Fingerprint {
 		return a, err
 	}
 	if bound {
 		return nil, errors.Join(recorded.caMismatchError(dir+" contains a different CA"), a.Close())
 	}
-	if err := recordCAFingerprint(ctx, s, a.Fingerprint(), doc.Version); err != nil {
+	if err := recordCAFingerprint(ctx, s, a.Origin(), doc.Version); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	return a, nil

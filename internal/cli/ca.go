@@ -1,0 +1,115 @@
+package cli
+
+import (
+	"cmp"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+)
+
+type caCmd struct {
+	Status caStatusCmd `cmd:"" help:"Show the trusted roots, and what still depends on an old one."`
+	Rotate caRotateCmd `cmd:"" help:"Add a new root and reissue certificates with it."`
+	Retire caRetireCmd `cmd:"" help:"Finish a rotation: reject certificates from the old root."`
+	Bundle caBundleCmd `cmd:"" help:"Print the trusted roots as PEM, for --ca-bundle or curl."`
+}
+
+type caStatusCmd struct{}
+
+func (*caStatusCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.ca.GetCAStatus, &pb.GetCAStatusRequest{}, func(m *pb.GetCAStatusResponse) {
+		printCAStatus(c.out, m.GetStatus())
+	})
+}
+
+type caRotateCmd struct{}
+
+func (*caRotateCmd) Run(c *invocation, cl *client) error {
+	current, err := cl.ca.GetCAStatus(c.ctx, connect.NewRequest(&pb.GetCAStatusRequest{}))
+	if err != nil {
+		return apiError(err)
+	}
+	req := &pb.RotateCARequest{Root: current.Msg.GetStatus().GetRoots()[0].GetFingerprint()}
+	return callAndPrint(c, cl.ca.RotateCA, req, func(*pb.RotateCAResponse) {
+		c.out.line("Added a new root. It starts to sign within a minute, and connected roles renew automatically.")
+		c.out.line("Follow the progress with `fairlead ca status`, and finish with `fairlead ca retire`.")
+	})
+}
+
+type caRetireCmd struct {
+	Force bool `name:"force" help:"Retire the old root even if identities depend on it. They must then join again."`
+}
+
+func (cmd *caRetireCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.ca.RetireCA, &pb.RetireCARequest{Force: cmd.Force}, func(*pb.RetireCAResponse) {
+		c.out.line("Retired the old root. `fairlead ca status` lists the identities that have not removed it yet.")
+		c.out.line("Back up the CA directory and the store now, and replace copies of ca.crt with `fairlead ca bundle`.")
+	})
+}
+
+type caBundleCmd struct{}
+
+func (*caBundleCmd) Run(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.ca.GetTrustBundle, &pb.GetTrustBundleRequest{}, func(m *pb.GetTrustBundleResponse) {
+		_, _ = c.out.Write(m.GetBundlePem()) // as with all output, a closed pipe is not an error
+	})
+}
+
+func printCAStatus(out *printer, s *pb.CAStatus) {
+	phase := identity.Phase(s.GetPhase())
+	if s.GetSince() == nil {
+		out.line("Phase: %s (never rotated)\n", phase)
+	} else {
+		out.line("Phase: %s since %s\n", phase, formatTimeToMinute(s.GetSince()))
+	}
+	var rows [][]string
+	for i, root := range s.GetRoots() {
+		use := "signing"
+		if i > 0 && phase == identity.Distributing {
+			use = "new, trusted"
+		} else if i > 0 {
+			use = "old, trusted"
+		}
+		rows = append(rows, []string{root.GetFingerprint(), formatTimeToMinute(root.GetExpires()), use})
+	}
+	out.printTable("ROOT EXPIRES USE", rows)
+	if rows = nil; s.GetDependentCount() > 0 {
+		for _, d := range s.GetDependents() {
+			rows = append(rows, []string{d.GetRole() + "/" + d.GetName(), describeCADependent(phase, d)})
+		}
+		out.line("")
+		out.printTable("IDENTITY STATE", rows)
+		if more := int(s.GetDependentCount()) - len(rows); more > 0 {
+			out.line("... and %d more", more)
+		}
+	}
+	switch {
+	case phase == identity.Distributing:
+		out.line("\nThe new root signs once every replica has it, and gateways, hosts and relays have it or a minute has passed.")
+	case phase == identity.Reissuing && s.GetDependentCount() == 0:
+		out.line("\nNothing depends on the old root. To finish, run `fairlead ca retire`.")
+	case phase == identity.Reissuing:
+		out.line("\nConnected identities renew automatically. Start, renew or revoke the others, then run `fairlead ca retire`.")
+	}
+}
+
+func describeCADependent(phase identity.Phase, d *pb.CADependent) string {
+	switch d.GetReason() {
+	case "OldCertificate":
+		return "uses the old root"
+	case "OldBundle":
+		if phase == identity.Stable {
+			return "still trusts the retired root"
+		}
+		return "does not have the new root yet"
+	case "AttestedCertificates":
+		return "attested certificates may use the old root until " + formatTimeToMinute(d.GetUntil())
+	case "ReplicaBehind":
+		return cmp.Or(d.GetError(), "has not applied this phase yet")
+	case "LockedOut":
+		return "its root was retired; it must join again"
+	}
+	return d.GetReason()
+}
