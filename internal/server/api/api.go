@@ -39,6 +39,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
@@ -95,6 +96,8 @@ type Config struct {
 	Audit *audit.Recorder
 	// AuditLog is optional. The default reads Store and Bucket.
 	AuditLog *auditlog.Log
+	// Rotation rotates CA. If it is nil, CAAPIService is not served.
+	Rotation *carotation.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -202,6 +205,7 @@ type API struct {
 	discovery *discoveryAPI
 	identity  *identityAPI
 	users     *userAPI
+	rotation  *carotation.Manager
 	log       *slog.Logger
 
 	authorizer authorizer
@@ -268,6 +272,9 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
+	if a.rotation = c.Rotation; a.rotation != nil {
+		a.Enrollment.SyncCA = a.rotation.Sync
+	}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
 	a.Users = users.New(c.Store, c.CA, a.log)
 	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address}
@@ -299,6 +306,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.rotation != nil {
+		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
+	}
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
