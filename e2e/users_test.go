@@ -16,6 +16,7 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 	t.Parallel()
 	shared := t.TempDir()
 	args := []string{"--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"), "--bucket", filepath.Join(shared, "bucket")}
+	args = append(args, "--secret-key-file", filepath.Join(shared, "secret.key"))
 	standbyAPI := porttest.Free(t)
 	c := newCluster(t, clusterOptions{controlArgs: args, otherControl: standbyAPI})
 	standbyData := filepath.Join(c.data, "b")
@@ -28,7 +29,8 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 		return newWorkstation(c.fixture, "FAIRLEAD_API=https://"+api, "FAIRLEAD_TOKEN="+token)
 	}
 
-	ci := withToken(c, standbyAPI, addUser("ci", "--role", "deployer", "--service", "pay-*"))
+	ciToken := addUser("ci", "--role", "deployer", "--service", "pay-*")
+	ci := withToken(c, standbyAPI, ciToken)
 	ci.expect(0, "", c.deployArgs("pay-api")...)
 	ci.expect(0, "pay-api-00001", "status", "pay-api") // forwarded to the leader
 	ci.expect(2, "services.read", "status", "other")
@@ -63,6 +65,19 @@ func TestUsers_TokensOnTwoReplicas(t *testing.T) {
 		watch.waitFor("instances")
 		c.must("user", "remove", "watcher")
 		expectExit(watch, 2, "was removed")
+	})
+
+	t.Run("CA rotation", func(t *testing.T) {
+		c := c.withT(t)
+		laptop := newWorkstation(c.fixture)
+		expectExit(laptop.start(addUser("ann", "--role", "viewer"), "login", standbyAPI, "--token-stdin"), 0, "Logged in")
+		c.must("ca", "rotate")
+		eventually(t, "the old root is retired", func() bool {
+			laptop.expect(0, "ann", "whoami")
+			return c.run("ca", "retire").code == 0
+		})
+		laptop.expect(0, "pay-api", "get")
+		withToken(c, c.api, ciToken).expect(0, "pay-api", "get")
 	})
 
 	c.control.kill()

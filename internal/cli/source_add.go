@@ -36,7 +36,7 @@ type sourceAddKubernetesCmd struct {
 	sourceAddArgs
 	Kubeconfig     string   `name:"kubeconfig" xor:"kubeconfig" placeholder:"FILE" help:"Kubeconfig whose context is uploaded and stored encrypted. Default: the control plane's service account."`
 	KubeconfigPath string   `name:"kubeconfig-path" xor:"kubeconfig" placeholder:"PATH" help:"Kubeconfig on every control-plane replica. It may use token files and credential plugins."`
-	Context        string   `name:"context" placeholder:"NAME" help:"Kubeconfig context. Default: the current one."`
+	Context        string   `name:"kube-context" placeholder:"NAME" help:"Kubeconfig context. Default: the current one."`
 	Namespaces     []string `name:"namespace" placeholder:"NAME" help:"Namespace to watch. May be repeated. Default: all."`
 }
 

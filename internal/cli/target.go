@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -14,6 +15,9 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -151,8 +155,37 @@ func dialTarget(inv *invocation, t *target) (*client, error) {
 		}
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, hint, "cannot reach the API at %s: %w", t.URL, err)}
 	}
+	leaf := probe.(*tls.Conn).ConnectionState().PeerCertificates[0]
 	_ = probe.Close() // only a reachability check
-	return inv.newClient(bearerTransport{&http.Transport{TLSClientConfig: cfg}, t.Token}, t.URL), nil
+	cl := inv.newClient(bearerTransport{&http.Transport{TLSClientConfig: cfg}, t.Token}, t.URL)
+	if t.context != "" && hasSPIFFEID(leaf) && credential.CAVersion(leaf) > t.CAVersion {
+		_ = saveCurrentRoots(inv, cl, t) // the saved roots still work, and the next command tries again
+	}
+	return cl, nil
+}
+
+// saveCurrentRoots replaces a context's roots after a CA rotation, so that it stops trusting a retired one.
+func saveCurrentRoots(inv *invocation, cl *client, t *target) error {
+	ctx, cancel := context.WithTimeout(inv.ctx, dialTimeout)
+	defer cancel()
+	resp, err := cl.ca.GetTrustBundle(ctx, connect.NewRequest(&pb.GetTrustBundleRequest{}))
+	if err != nil {
+		return err
+	}
+	roots, err := credential.ParseCerts(resp.Msg.GetBundlePem())
+	if err != nil {
+		return err
+	}
+	trust := serverTrust{CAVersion: resp.Msg.GetVersion()}
+	for _, root := range roots {
+		trust.CAFingerprints = append(trust.CAFingerprints, shortFingerprint(root))
+	}
+	return updateConfig(inv.env, func(config *userConfig) error {
+		if saved := config.Contexts[t.context]; saved != nil && saved.Token == t.Token && saved.CAVersion < trust.CAVersion {
+			saved.serverTrust = trust
+		}
+		return nil
+	})
 }
 
 // bearerTransport adds a token, if there is one, to each request.
@@ -172,6 +205,7 @@ func (t bearerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // serverTrust lists the CAs by which a client verifies the server, in addition to the system's.
 type serverTrust struct {
 	CAFingerprints []string `json:"caFingerprints,omitempty"` // of the cluster's CA, in short form
+	CAVersion      uint64   `json:"caVersion,omitempty"`      // at which the fingerprints were fetched
 	CA             string   `json:"ca,omitempty"`             // PEM; the cluster's CA or a proxy's
 }
 
@@ -193,7 +227,7 @@ func (t *serverTrust) readCAFile(path string) error {
 // verify accepts a control-plane certificate from a trusted CA, or a proxy's certificate for host.
 func (t serverTrust) verify(chain []*x509.Certificate, host string) error {
 	roots, _ := credential.ParseCerts([]byte(t.CA)) // validated by readCAFile
-	if !slices.ContainsFunc(chain[0].URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" }) {
+	if !hasSPIFFEID(chain[0]) {
 		return verifyProxy(chain, host, roots)
 	}
 	// The cluster's CA also certifies workloads, so a host name would not prove that this is the
@@ -232,6 +266,10 @@ func verifyProxy(chain []*x509.Certificate, host string, roots []*x509.Certifica
 	}
 	_, err := chain[0].Verify(opts)
 	return errcode.Wrap(errcode.Unauthenticated, "if a proxy with a private CA is in front, use `fairlead login --ca-file` or FAIRLEAD_CA_FILE; no credential was sent", err)
+}
+
+func hasSPIFFEID(c *x509.Certificate) bool {
+	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" })
 }
 
 func shortFingerprint(c *x509.Certificate) string {

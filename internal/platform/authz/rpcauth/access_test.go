@@ -27,6 +27,7 @@ func procedures() map[string][]string {
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
 		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_exposure_proto, fairleadv1.File_fairlead_v1_credit_proto,
+		fairleadv1.File_fairlead_v1_user_proto,
 		fairleadv1.File_fairlead_v1_acme_proto, fairleadv1.File_fairlead_v1_secret_proto,
 		fairleadv1.File_fairlead_v1_job_proto, fairleadv1.File_fairlead_v1_queue_proto, fairleadv1.File_fairlead_v1_queue_worker_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
@@ -54,7 +55,7 @@ const (
 // allowed lists the services and methods that each subject should be able to call on each socket.
 var allowed = map[Socket]map[Subject]string{
 	SocketControl: {
-		Anonymous:                  "IdentityService/Join AttestationService",
+		Anonymous:                  "IdentityService/Join AttestationService LoginService",
 		Expired:                    "IdentityService/Renew",
 		Subject(identity.Control):  "",
 		Subject(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/WatchRevocations IdentityService/Renew",
@@ -64,7 +65,7 @@ var allowed = map[Socket]map[Subject]string{
 		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService WorkloadService IdentityService/Renew",
 		Subject(identity.Gateway):  "RouteService ACMEStorageService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
 		Subject(identity.Host):     "HostControlService QueueWorkerService IdentityService/IssueService IdentityService/RenewAssignments IdentityService/Renew",
-		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService SinkAPIService RegistryService ResolveService BindingAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService JobAPIService SecretAPIService QueueAPIService AdminAPIService DiscoveryAPIService ExposureAPIService SourceAPIService SinkAPIService RegistryService ResolveService BindingAPIService UserAPIService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
 	SocketGatewayHost: {
 		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",
