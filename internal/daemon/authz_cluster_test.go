@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -113,6 +114,7 @@ type authzClient struct {
 	name  string
 	tls   *tls.Config
 	conns map[string]*grpc.ClientConn // by address
+	token string                      // a user's bearer token, if any
 }
 
 // client returns a client for ROLE/NAME or service/NAME@HOST. The role "anonymous" has no
@@ -128,7 +130,7 @@ func (c *authzCluster) client(subject string) *authzClient {
 		c.check(c.ca.Issue(keys, id, identity.ForHost(host)))
 		config = keys.ClientTLS(identity.Control, identity.Relay, identity.Gateway)
 	}
-	return &authzClient{c, name, config, map[string]*grpc.ClientConn{}}
+	return &authzClient{authzCluster: c, name: name, tls: config, conns: map[string]*grpc.ClientConn{}}
 }
 
 // allRPCs returns every method of the API by its short name.
@@ -192,6 +194,9 @@ func (c *authzClient) open(listener, method string, requests ...string) *authzSt
 		c.conns[address] = conn
 	}
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
+	if c.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
+	}
 	s := &authzStream{cancel: cancel, response: dynamicpb.NewMessage(desc.Output())}
 	both := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 	if s.ClientStream, s.err = c.conns[address].NewStream(ctx, both, rpcPath(method)); s.err != nil {

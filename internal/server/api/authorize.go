@@ -118,7 +118,7 @@ func (p *permissions) authorize(ctx context.Context, rule rbac.Rule, request any
 	default:
 		err = p.check(ctx, rule.Permission, name)
 	}
-	if _, ok := request.(*fairleadv1.WatchDeploymentRequest); ok && err != nil && p.grants.AllowAny(rule.Permission) {
+	if _, ok := request.(*fairleadv1.WatchDeploymentRequest); ok && err != nil && p.grants.AllowByOwner(rule.Permission) {
 		// A deleted service has no owner, but its owner must receive the result of the deletion.
 		if source, lookupErr := ownership.Owner(ctx, p.store, name); lookupErr == nil && source == "" {
 			return nil
