@@ -105,6 +105,9 @@ type ViewStatus struct {
 	// LimitExceeded means that the rejection was caused by a capacity limit rather than the service's
 	// policy. The subscription is retried automatically.
 	LimitExceeded bool
+	// Concealed means that the region denies by default, so the rejection does not imply that the
+	// service exists.
+	Concealed bool
 }
 
 // ServiceStatus describes one subscribed service.

@@ -90,6 +90,7 @@ func urlText(s serviceAccess) string {
 	return cmp.Or(s.GetUrl(), map[alert.Reason]string{
 		exposure.ReasonClusterLocal:     "(cluster-local)",
 		exposure.ReasonCallerRestricted: "(restricted)",
+		exposure.ReasonDefaultDeny:      "(denied by default)",
 		exposure.ReasonTCP:              "(tcp)",
 		exposure.ReasonPool:             "(pool)",
 	}[alert.Reason(s.GetAccess().GetReason())], "-")

@@ -61,7 +61,7 @@ func (inv *invocation) exportService(cl *client, s *fairleadv1.Service) error {
 		return apiError(err)
 	}
 	switch alert.Reason(status.Msg.GetAccess().GetReason()) {
-	case exposure.ReasonClusterLocal:
+	case exposure.ReasonClusterLocal, exposure.ReasonDefaultDeny:
 		s.ClusterLocal = true
 	case exposure.ReasonCallerRestricted, exposure.ReasonCorrupt:
 		fmt.Fprintf(inv.env.Stderr, "warning: the policy that restricts access to %s is not part of its manifest\n", s.GetService())

@@ -13,12 +13,15 @@ import (
 	"sigs.k8s.io/yaml"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type policyCmd struct {
-	Get policyGetCmd `cmd:"" help:"Show a service's current policy."`
-	Set policySetCmd `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
+	Get     policyGetCmd     `cmd:"" help:"Show a service's current policy."`
+	Set     policySetCmd     `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
+	Allow   policyAllowCmd   `cmd:"" help:"Add allowed callers to a service's policy."`
+	Default policyDefaultCmd `cmd:"" help:"Show or set who may resolve services that list no callers."`
 }
 
 type policyGetCmd struct {
@@ -30,7 +33,13 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
+	if err := c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared()); err != nil {
+		return err
+	}
+	if mode := authz.Mode(resp.Msg.GetDefaultAccess()); c.out.isTable() && mode != authz.Allow {
+		c.out.line("# region default: %s (%s)", mode, modeEffects[mode])
+	}
+	return nil
 }
 
 type policySetCmd struct {
@@ -53,7 +62,7 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if len(m.GetAllowedCallers()) > 0 {
+	if authz.Restricts(m.GetAllowedCallers()) {
 		fmt.Fprintf(c.env.Stderr, "note: gateways serve a service with allowedCallers only if it is exposed, "+
 			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
 type resolveCmd struct {
@@ -52,7 +53,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	if m.GetEmpty() {
 		p.line("empty     the service intentionally has no instances")
 	}
-	if len(m.GetAllowedCallers()) > 0 {
+	if !authz.IsOpen(m.GetAllowedCallers()) {
 		p.line("allowed   %s", strings.Join(m.GetAllowedCallers(), ", "))
 	}
 	if m.GetAnyZone() {

@@ -26,13 +26,14 @@ type Roles interface {
 }
 
 type logFlags struct {
-	LogLevel  string `name:"log-level" enum:"debug,info,warn,error" default:"info" help:"Minimum log level: ${enum}."`
-	LogFormat string `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
-	Pprof     bool   `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
+	LogLevel         string `name:"log-level" enum:"debug,info,warn,error" default:"info" help:"Minimum log level: ${enum}."`
+	LogFormat        string `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
+	Pprof            bool   `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
+	MetricsTokenFile string `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
 }
 
 func (inv *invocation) processOptions(l logFlags) options.Process {
-	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
+	return options.Process{Data: inv.opts.Data, Stdout: inv.env.Stdout, Stderr: inv.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof, MetricsTokenFile: l.MetricsTokenFile}
 }
 
 type minReadyFlag struct {
@@ -96,15 +97,16 @@ type upCmd struct {
 	listenerFlags
 	proxyFlags
 	outputFlags
-	Gateway       string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
-	HostListen    string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
-	Ops           string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	Zones         []string      `name:"zones" placeholder:"a,b,c" help:"Run a host and a prober in each of these zones."`
-	KeepInstances bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
-	Drain         time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
-	LogLevel      string        `name:"log-level" enum:"debug,info,warn,error" default:"warn" help:"Minimum log level: ${enum}. Default: ${default}."`
-	LogFormat     string        `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
-	Pprof         bool          `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
+	Gateway          string        `name:"gateway" placeholder:"ADDR" default:"127.0.0.1:8080" help:"Listen address for application traffic. Default: ${default}."`
+	HostListen       string        `name:"host-listen" placeholder:"ADDR" default:"127.0.0.1:7702" help:"Address on which the gateway accepts connections from hosts. Default: ${default}."`
+	Ops              string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7701" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
+	Zones            []string      `name:"zones" placeholder:"a,b,c" help:"Run a host and a prober in each of these zones."`
+	KeepInstances    bool          `name:"keep-instances" help:"Leave instances running on shutdown. They are adopted on the next start."`
+	Drain            time.Duration `name:"drain" default:"30s" help:"How long shutdown waits for in-flight requests."`
+	LogLevel         string        `name:"log-level" enum:"debug,info,warn,error" default:"warn" help:"Minimum log level: ${enum}. Default: ${default}."`
+	LogFormat        string        `name:"log-format" enum:"text,json" default:"text" help:"Format of logs on standard error: ${enum}."`
+	Pprof            bool          `name:"pprof" help:"Serve /debug/pprof/ to anyone who can reach --ops, including local instances."`
+	MetricsTokenFile string        `name:"metrics-token-file" placeholder:"FILE" help:"Require the bearer token in this file for /metrics, which names services."`
 }
 
 func (cmd *upCmd) Run(c *invocation) error {
@@ -112,7 +114,7 @@ func (cmd *upCmd) Run(c *invocation) error {
 		Instances: cmd.instanceOptions(false),
 		Outputs:   options.Outputs(cmd.outputFlags),
 		Listeners: options.Listeners(cmd.listenerFlags),
-		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process:   c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof, cmd.MetricsTokenFile}), ControlPlane: options.ControlPlane{Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock, Retention: cmd.retention(), Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifactBytes: cmd.limitBytes(), InsecureRegistries: cmd.InsecureRegistry, SecretKey: cmd.secretKey(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, Proxy: options.Proxy(cmd.proxyFlags),
 	}))
 }

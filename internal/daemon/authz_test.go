@@ -57,6 +57,7 @@ var rpcAccess = []struct {
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
+	{methods: "GetDefaultAccess SetDefaultAccess AllowCallers", control: "operator"},
 	{methods: "ReportMerged", control: "relay"},
 	{methods: "Resolve", control: "operator agent caller service"},
 	{methods: "Register RenewLease Deregister", control: "operator caller service"},

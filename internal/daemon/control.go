@@ -33,6 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
@@ -42,6 +43,8 @@ import (
 
 // controlRole runs a control-plane replica.
 type controlRole struct {
+	unlisted defaultaccess.Observer
+
 	p           *process
 	opts        options.ControlPlane
 	ca          *identity.CA

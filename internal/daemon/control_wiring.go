@@ -92,10 +92,11 @@ func (c *controlRole) wireComponents() {
 	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
-		Views: watch, Acks: tracker,
-		OnDenied:     func(error) { denials.WithLabelValues("subscription").Inc() },
-		MinRateLimit: admission.MinLimit(c.opts.ReconnectFloor),
-		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
+		Views: watch, Acks: tracker, OnUnlisted: c.unlisted.Record,
+		AllowedCallers: func(service string) ([]string, bool) { return c.discovery.AllowedCallers(service) },
+		OnDenied:       func(error) { denials.WithLabelValues("subscription").Inc() },
+		MinRateLimit:   admission.MinLimit(c.opts.ReconnectFloor),
+		Peer:           peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
 	c.sinks = sinks.New(sinks.Config{
@@ -112,7 +113,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.p.ops.Registry().MustRegister(c.sources)
 	c.discovery = engine.New(engine.Config{
-		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention),
+		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
@@ -151,15 +152,16 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks},
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		Sources:       c.sources,
-		Sinks:         c.sinks,
+		Sources:  c.sources,
+		Sinks:    c.sinks,
+		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
 	})
-	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector())
+	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector(), c.api.DefaultAccess)
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader,
@@ -245,6 +247,7 @@ type subscriberStatus struct {
 // runDiscovery runs the discovery engine and the sinks for one leadership term. It also saves subscriber
 // counts, so that the next leader knows how many clients to expect.
 func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
+	c.unlisted.Restart()
 	known := population.Load(ctx, c.store, c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
 	recorder := population.Recorder{

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -25,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
@@ -100,6 +102,14 @@ func newProcess(p options.Process) (*process, error) {
 	ops := telemetry.NewOps(log)
 	if p.Pprof {
 		ops.EnableProfiling()
+	}
+	if p.MetricsTokenFile != "" {
+		content, err := os.ReadFile(p.MetricsTokenFile)
+		token := strings.TrimSpace(string(content))
+		if token == "" {
+			return nil, errcode.New(errcode.Invalid, "write a random token to the file", "cannot use --metrics-token-file: %w", cmp.Or(err, errors.New("the file is empty")))
+		}
+		ops.RequireToken(token)
 	}
 	return &process{Process: p, log: log, ops: ops}, nil
 }

@@ -5117,7 +5117,9 @@ type GetPolicyResponse struct {
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
 	// False if the service uses the default policy.
-	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
+	Declared bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
+	// The region's mode for services that list no callers: allow, report or deny.
+	DefaultAccess string `protobuf:"bytes,120,opt,name=default_access,json=defaultAccess,proto3" json:"default_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5171,6 +5173,13 @@ func (x *GetPolicyResponse) GetDeclared() bool {
 		return x.Declared
 	}
 	return false
+}
+
+func (x *GetPolicyResponse) GetDefaultAccess() string {
+	if x != nil {
+		return x.DefaultAccess
+	}
+	return ""
 }
 
 type SetPolicyRequest struct {
@@ -6221,11 +6230,12 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\",\n" +
 	"\x10GetPolicyRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"}\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xa4\x01\n" +
 	"\x11GetPolicyResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x1a\n" +
-	"\bdeclared\x18\x03 \x01(\bR\bdeclared\"v\n" +
+	"\bdeclared\x18\x03 \x01(\bR\bdeclared\x12%\n" +
+	"\x0edefault_access\x18x \x01(\tR\rdefaultAccess\"v\n" +
 	"\x10SetPolicyRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +

@@ -496,7 +496,10 @@ type ServiceRejection struct {
 	// applies until the server lifts it.
 	Retry *durationpb.Duration `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
 	// Set if the gateway still serves the route although its table omits the service.
-	Orphaned      bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
+	Orphaned bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
+	// Set if the region denies by default. The rejection does not imply that the service exists, and
+	// an agent must not reveal it to its workloads.
+	Concealed     bool `protobuf:"varint,120,opt,name=concealed,proto3" json:"concealed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -555,6 +558,13 @@ func (x *ServiceRejection) GetRetry() *durationpb.Duration {
 func (x *ServiceRejection) GetOrphaned() bool {
 	if x != nil {
 		return x.Orphaned
+	}
+	return false
+}
+
+func (x *ServiceRejection) GetConcealed() bool {
+	if x != nil {
+		return x.Concealed
 	}
 	return false
 }
@@ -1764,7 +1774,10 @@ type ViewsApplied struct {
 	Views []*AppliedView         `protobuf:"bytes,1,rep,name=views,proto3" json:"views,omitempty"`
 	// Changes in the xDS and DNS clients that an agent serves. They are applied before views. On a new
 	// stream, the agent reports all of its clients.
-	Clients       []*DownstreamClient `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
+	Clients []*DownstreamClient `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
+	// Uses of services by an agent's or relay's clients that default deny rejects or would reject.
+	// All of them are sent again on a new stream.
+	Unlisted      []*ServiceUse `protobuf:"bytes,120,rep,name=unlisted,proto3" json:"unlisted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1813,6 +1826,76 @@ func (x *ViewsApplied) GetClients() []*DownstreamClient {
 	return nil
 }
 
+func (x *ViewsApplied) GetUnlisted() []*ServiceUse {
+	if x != nil {
+		return x.Unlisted
+	}
+	return nil
+}
+
+// ServiceUse reports that a caller looked up a service.
+type ServiceUse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// ROLE/NAME or agent/NAME/WORKLOAD.
+	Caller string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Set if caller names a server whose clients have no identity.
+	Anonymous     bool `protobuf:"varint,3,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServiceUse) Reset() {
+	*x = ServiceUse{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServiceUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServiceUse) ProtoMessage() {}
+
+func (x *ServiceUse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
+func (*ServiceUse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ServiceUse) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ServiceUse) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
+}
+
+func (x *ServiceUse) GetAnonymous() bool {
+	if x != nil {
+		return x.Anonymous
+	}
+	return false
+}
+
 // DownstreamClient reports changes in a client that receives views from an agent or relay over
 // another protocol. It is tracked like a subscriber. If the agent's stream closes, its clients are
 // expected to reconnect.
@@ -1840,7 +1923,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1935,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1948,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -1938,7 +2021,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2033,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2046,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2013,7 +2096,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2108,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2121,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2183,7 +2266,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2278,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2291,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2237,7 +2320,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2332,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2345,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2316,7 +2399,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2411,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2424,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2381,7 +2464,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2476,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2489,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2451,7 +2534,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2546,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2559,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2594,6 +2677,7 @@ type ViewAttributes struct {
 	Owner    string            `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Labels   map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The identities that may subscribe, also enforced by relays and agents. If empty, all may.
+	// The entry default/report also allows all, and default/deny conceals the service from others.
 	AllowedCallers []string `protobuf:"bytes,4,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// Disables the clients' preference for their own zone.
 	AnyZone bool `protobuf:"varint,5,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
@@ -2615,7 +2699,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +2711,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +2724,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -2732,7 +2816,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2744,7 +2828,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2757,7 +2841,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -2785,7 +2869,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2881,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2894,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RouteTag) GetName() string {
@@ -2838,7 +2922,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2934,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2947,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -2894,7 +2978,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2990,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3003,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -2958,7 +3042,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3054,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3067,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3047,7 +3131,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3143,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3156,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3110,7 +3194,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3206,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3219,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3174,7 +3258,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3186,7 +3270,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3199,7 +3283,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3255,7 +3339,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3351,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3364,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3388,7 +3472,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3484,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3497,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3495,7 +3579,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3591,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3604,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3587,12 +3671,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
-	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\"\x91\x01\n" +
+	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\"\xaf\x01\n" +
 	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
-	"\borphaned\x18\x04 \x01(\bR\borphaned\"\x9f\x02\n" +
+	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x1c\n" +
+	"\tconcealed\x18x \x01(\bR\tconcealed\"\x9f\x02\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
@@ -3679,10 +3764,16 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04drop\x18\x02 \x03(\tR\x04drop\"Z\n" +
 	"\fSubscription\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
-	"\x06cached\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\x06cached\"w\n" +
+	"\x06cached\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\x06cached\"\xac\x01\n" +
 	"\fViewsApplied\x12.\n" +
 	"\x05views\x18\x01 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\x127\n" +
-	"\aclients\x18\x02 \x03(\v2\x1d.fairlead.v1.DownstreamClientR\aclients\"\xf1\x01\n" +
+	"\aclients\x18\x02 \x03(\v2\x1d.fairlead.v1.DownstreamClientR\aclients\x123\n" +
+	"\bunlisted\x18x \x03(\v2\x17.fairlead.v1.ServiceUseR\bunlisted\"\\\n" +
+	"\n" +
+	"ServiceUse\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06caller\x18\x02 \x01(\tR\x06caller\x12\x1c\n" +
+	"\tanonymous\x18\x03 \x01(\bR\tanonymous\"\xf1\x01\n" +
 	"\x10DownstreamClient\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3864,7 +3955,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -3890,32 +3981,33 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionEdit)(nil),      // 21: fairlead.v1.SubscriptionEdit
 	(*Subscription)(nil),          // 22: fairlead.v1.Subscription
 	(*ViewsApplied)(nil),          // 23: fairlead.v1.ViewsApplied
-	(*DownstreamClient)(nil),      // 24: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 25: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 26: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 27: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 28: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 29: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 30: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 31: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 32: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),       // 33: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 34: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 35: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 36: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 37: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 38: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 39: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 40: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 41: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 42: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 43: fairlead.v1.ZoneStatus
-	nil,                           // 44: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 45: fairlead.v1.Epoch
-	(*Version)(nil),               // 46: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 48: google.protobuf.Timestamp
-	(*Route)(nil),                 // 49: fairlead.v1.Route
+	(*ServiceUse)(nil),            // 24: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 25: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 26: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 27: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 28: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 29: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 30: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 31: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 32: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 33: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),       // 34: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 35: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 36: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 37: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 38: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 39: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 40: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 41: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 42: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 43: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 44: fairlead.v1.ZoneStatus
+	nil,                           // 45: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 46: fairlead.v1.Epoch
+	(*Version)(nil),               // 47: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
+	(*Route)(nil),                 // 50: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -3924,80 +4016,81 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	12, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	45, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	46, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	46, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	47, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	47, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	48, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	11, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	47, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	48, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	10, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	9,  // 16: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	48, // 17: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	49, // 17: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	14, // 18: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	16, // 19: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	7,  // 20: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	15, // 21: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	45, // 22: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	47, // 23: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	46, // 24: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	46, // 25: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	45, // 26: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	49, // 27: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	46, // 22: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	48, // 23: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	47, // 24: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	47, // 25: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	46, // 26: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	50, // 27: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	19, // 28: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	21, // 29: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	23, // 30: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	7,  // 31: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	36, // 32: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	40, // 33: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	37, // 32: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	41, // 33: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	18, // 34: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	20, // 35: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	22, // 36: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
 	4,  // 37: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	25, // 38: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	24, // 39: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	25, // 40: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	29, // 41: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	31, // 42: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	30, // 43: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 44: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	15, // 45: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	39, // 46: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	28, // 47: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	27, // 48: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	31, // 49: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	47, // 50: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	45, // 51: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	47, // 52: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	28, // 53: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 54: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	42, // 55: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	33, // 56: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	43, // 57: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	32, // 58: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	45, // 59: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	44, // 60: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	34, // 61: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	35, // 62: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	0,  // 63: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	37, // 64: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	47, // 65: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	38, // 66: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	41, // 67: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	20, // 68: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 69: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 70: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 71: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	17, // 72: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	13, // 73: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	26, // 74: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	73, // [73:75] is the sub-list for method output_type
-	71, // [71:73] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	26, // 38: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	25, // 39: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	24, // 40: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	26, // 41: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	30, // 42: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	32, // 43: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	31, // 44: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 45: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	15, // 46: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	40, // 47: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	29, // 48: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	28, // 49: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	32, // 50: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	48, // 51: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	46, // 52: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	48, // 53: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	29, // 54: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 55: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	43, // 56: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	34, // 57: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	44, // 58: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	33, // 59: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	46, // 60: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	45, // 61: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	35, // 62: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	36, // 63: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	0,  // 64: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	38, // 65: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	48, // 66: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	39, // 67: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	42, // 68: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	20, // 69: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 70: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 71: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 72: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	17, // 73: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	13, // 74: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	27, // 75: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	74, // [74:76] is the sub-list for method output_type
+	72, // [72:74] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4027,7 +4120,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[24].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[25].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -4043,7 +4136,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -27,6 +27,8 @@ type Process struct {
 	LogLevel       string // debug, info, warn or error
 	LogFormat      string // text or json
 	Pprof          bool   // serve pprof on the metrics address
+	// MetricsTokenFile, if set, holds the bearer token that metrics and profiles require.
+	MetricsTokenFile string
 }
 
 // SecretKey selects the key that encrypts secrets in the store.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
@@ -25,7 +26,7 @@ type Identity struct {
 // mayCall reports whether the policy in v allows the client.
 func (id Identity) mayCall(v *view.Service) bool {
 	if id.Anonymous {
-		return len(v.Callers) == 0
+		return authz.IsOpen(v.Callers)
 	}
 	return authz.Check(id.Caller, v.Name, v.Callers) == nil
 }
@@ -52,6 +53,12 @@ type Client struct {
 type subscription struct {
 	state      State
 	unresolved bool // counted towards the limits on services without a view
+	// concealed is set while default deny makes the service behave as if it had no view.
+	concealed bool
+	wasReady  bool // the client has been allowed, so a denial reveals nothing new
+	// Each client has its own timers, so that a response time does not reveal other clients' interest.
+	requestedAt time.Time
+	onlineSince time.Time // start of the current contact with the control plane, or zero
 	// inUse is set once the client has been given a view. Planned stops then wait for it.
 	inUse      bool
 	reported   bool // the control plane knows that it is in use
@@ -92,65 +99,90 @@ func (c *Client) Subscribe(name string) error {
 	h.retainMu.Lock()
 	defer h.retainMu.Unlock()
 	status, _, _ := h.cfg.Status(name)
-	retained, err := c.checkLimits(name, !status.Version.IsZero())
+	retained, full, err := c.checkLimits(name, !status.Version.IsZero())
 	if err == nil && !retained {
 		err = h.cfg.Upstream.Retain(name)
 	}
 	if err != nil {
 		return err
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !retained {
-		h.services[name] = &service{clients: map[*Client]*subscription{}, state: Ready, requestedAt: time.Now()}
-		if isDenied(status) {
-			h.services[name].state = Denied
-		} else if h.views[name] == nil {
-			h.services[name].state = Loading
+	if concealed := c.addSubscription(name, status); concealed && full { // as for an unknown name
+		if c.removeSubscription(name) {
+			h.cfg.Upstream.Release(name)
 		}
-		notify.Signal(h.wake)
-	}
-	if c.subscriptions[name] == nil {
-		sub := &subscription{}
-		c.subscriptions[name], h.services[name].clients[c] = sub, sub
-		c.updateLocked(name, sub)
+		return ErrTooManyUnresolved
 	}
 	return nil
 }
 
-// checkLimits reports whether the service already has a client, and whether c may subscribe to it.
-func (c *Client) checkLimits(name string, cached bool) (retained bool, err error) {
+// addSubscription reports whether the service is concealed from the client.
+func (c *Client) addSubscription(name string, status viewclient.ViewStatus) (concealed bool) {
+	h := c.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.services[name] == nil {
+		h.services[name] = &service{clients: map[*Client]*subscription{}, denial: denialOf(status)}
+	}
+	if c.subscriptions[name] == nil {
+		sub := &subscription{state: Loading, requestedAt: time.Now()}
+		c.subscriptions[name], h.services[name].clients[c] = sub, sub
+		if c.updateLocked(name, sub); sub.state == Loading {
+			notify.Signal(h.wake)
+		}
+	}
+	return c.subscriptions[name].concealed
+}
+
+// checkLimits reports whether the service already has a client, and whether c may subscribe to it. full is
+// set if this is a new subscription and c has no room for another one without a view.
+func (c *Client) checkLimits(name string, cached bool) (retained, full bool, err error) {
 	h := c.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	retained = h.services[name] != nil
-	full := c.unresolved >= MaxUnresolved || h.unresolved[c.identity.String()] >= maxUnresolvedPerIdentity
+	full = c.subscriptions[name] == nil && (c.unresolved >= MaxUnresolved || h.unresolved[c.identity.String()] >= maxUnresolvedPerIdentity)
 	switch {
 	case c.closed:
-		return retained, errors.New("the client is closed")
-	case full && c.subscriptions[name] == nil && !cached:
-		return retained, ErrTooManyUnresolved
+		return retained, full, errors.New("the client is closed")
+	case full && !cached:
+		return retained, full, ErrTooManyUnresolved
 	}
-	return retained, nil
+	return retained, full, nil
 }
 
 // updateLocked recomputes the state of a subscription.
 func (c *Client) updateLocked(name string, sub *subscription) {
-	v, state := c.hub.views[name], c.hub.services[name].state
-	if state == Ready && !c.identity.mayCall(v) {
-		state = Denied
+	v, denial := c.hub.views[name], c.hub.services[name].denial
+	if v != nil {
+		if use, ok := authz.Unlisted(c.identity.Caller, c.identity.Anonymous, name, v.Callers); ok {
+			c.hub.cfg.OnUnlisted(use)
+		}
+		if denial == notDenied && !c.identity.mayCall(v) {
+			if denial = deniedOpenly; authz.IsConcealed(v.Callers) {
+				denial = deniedConcealed
+			}
+		}
 	}
-	if state == Denied && sub.state != Denied {
+	if denial != notDenied && sub.state != Denied && !sub.concealed {
 		c.hub.cfg.Log.Info("the service's policy denies a client", "service", name, "client", c.identity.String())
 	}
-	if sub.state = state; state == Denied && sub.inUse {
+	sub.concealed = denial == deniedConcealed && !sub.wasReady
+	switch {
+	case denial != notDenied && !sub.concealed:
+		sub.state = Denied
+	case denial == notDenied && v != nil:
+		sub.state, sub.wasReady, sub.onlineSince = Ready, true, time.Time{}
+	case sub.state == Ready || sub.state == Denied:
+		sub.state = Unavailable
+	}
+	if sub.state == Denied && sub.inUse {
 		sub.inUse, sub.applied, sub.nackReason = false, view.Version{}, ""
 		c.reportLocked(name, sub)
 	}
-	c.setUnresolvedLocked(sub, v == nil)
+	c.setUnresolvedLocked(name, sub, v == nil || sub.concealed)
 }
 
-func (c *Client) setUnresolvedLocked(sub *subscription, unresolved bool) {
+func (c *Client) setUnresolvedLocked(name string, sub *subscription, unresolved bool) {
 	if sub.unresolved == unresolved {
 		return
 	}
@@ -159,6 +191,7 @@ func (c *Client) setUnresolvedLocked(sub *subscription, unresolved bool) {
 		delta = 1
 	}
 	c.unresolved += delta
+	c.hub.services[name].unresolved += delta
 	if c.hub.unresolved[key] += delta; c.hub.unresolved[key] == 0 {
 		delete(c.hub.unresolved, key)
 	}
@@ -183,7 +216,7 @@ func (c *Client) removeSubscription(name string) (last bool) {
 	if sub == nil {
 		return false
 	}
-	c.setUnresolvedLocked(sub, false)
+	c.setUnresolvedLocked(name, sub, false)
 	sub.inUse = false
 	c.reportLocked(name, sub)
 	delete(c.subscriptions, name)

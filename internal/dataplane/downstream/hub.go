@@ -25,7 +25,7 @@ type State int
 const (
 	Loading     State = iota // the view was requested less than LoadTimeout ago
 	Unavailable              // there is no view, and the control plane cannot be asked for one
-	NotFound                 // the control plane is reachable but has sent no view
+	NotFound                 // the control plane is reachable but has sent no view, or default deny conceals it
 	Denied                   // the service's policy does not allow the client
 	Ready                    // there is a view, which may be marked Deleted or Empty
 )
@@ -53,6 +53,8 @@ type Config struct {
 	// Status has the results of [viewclient.Client.ServiceStatus].
 	Status   func(service string) (v viewclient.ViewStatus, age time.Duration, connected bool)
 	Upstream Upstream
+	// OnUnlisted, if set, is called for each lookup that default deny affects. It must not call the Hub.
+	OnUnlisted func(authz.Use)
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -78,15 +80,26 @@ type Hub struct {
 
 // service is the state of a service that has clients.
 type service struct {
-	clients     map[*Client]*subscription
-	state       State // for clients that the policy allows; Denied if the agent itself is denied
-	requestedAt time.Time
-	onlineSince time.Time // start of the current contact with the control plane, or zero
+	clients    map[*Client]*subscription
+	denial     denial // of the agent itself
+	unresolved int    // clients without a view
 }
+
+// denial is the way in which a service's policy denies a caller.
+type denial int
+
+const (
+	notDenied denial = iota
+	deniedOpenly
+	deniedConcealed // by default deny
+)
 
 // New returns a Hub that is attached to cfg.Views. Call Run to start its background work.
 func New(cfg Config) *Hub {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	if cfg.OnUnlisted == nil {
+		cfg.OnUnlisted = func(authz.Use) {}
+	}
 	h := &Hub{
 		cfg: cfg, wake: make(chan struct{}, 1), outcomes: outcomeBuffer{callers: map[authz.Caller]*callerOutcomes{}},
 		views: map[string]*view.Service{}, services: map[string]*service{},
@@ -110,9 +123,7 @@ func (h *Hub) setView(name string, v *view.Service) {
 	if s == nil || v == old {
 		return
 	}
-	if s.state = Ready; v == nil {
-		s.state = Unavailable
-	}
+	s.denial = notDenied
 	h.notifyLocked(name, s)
 }
 
@@ -120,9 +131,13 @@ func (h *Hub) setView(name string, v *view.Service) {
 func (h *Hub) notifyLocked(name string, s *service) {
 	for c, sub := range s.clients {
 		c.updateLocked(name, sub)
-		c.changed[name] = struct{}{}
-		notify.Signal(c.wake)
+		c.notifyLocked(name)
 	}
+}
+
+func (c *Client) notifyLocked(name string) {
+	c.changed[name] = struct{}{}
+	notify.Signal(c.wake)
 }
 
 const (
@@ -165,32 +180,54 @@ func (h *Hub) refreshStates() (loading bool) {
 	now := time.Now()
 	for name, s := range h.services {
 		status, age, connected := h.cfg.Status(name)
-		if !connected || age > maxContactAge || status.LimitExceeded {
-			s.onlineSince = time.Time{}
-		} else if s.onlineSince.IsZero() {
-			s.onlineSince = now
-		}
-		next := Unavailable
-		switch online := !s.onlineSince.IsZero(); {
-		case isDenied(status):
-			next = Denied
-		case h.views[name] != nil:
-			next = Ready
-		case online && now.Sub(s.onlineSince) >= LoadTimeout:
-			next = NotFound
-		case s.state == Loading && (online || now.Sub(s.requestedAt) < LoadTimeout):
-			next, loading = Loading, true
-		}
-		if next != s.state {
-			s.state = next
+		if d := denialOf(status); d != s.denial {
+			s.denial = d
 			h.notifyLocked(name, s)
+		}
+		if s.unresolved == 0 {
+			continue
+		}
+		online := connected && age <= maxContactAge && !status.LimitExceeded
+		for c, sub := range s.clients {
+			if !sub.unresolved || sub.state == Denied {
+				continue
+			}
+			if next := sub.stateWithoutView(online, now); next != sub.state {
+				sub.state = next
+				c.notifyLocked(name)
+			}
+			loading = loading || sub.state == Loading
 		}
 	}
 	return loading
 }
 
-// isDenied reports whether the service's policy denies the agent itself. Any cached view predates that.
-func isDenied(s viewclient.ViewStatus) bool { return s.RejectReason != "" && !s.LimitExceeded }
+// stateWithoutView advances the timers of a subscription that has no view, and returns its state.
+func (s *subscription) stateWithoutView(online bool, now time.Time) State {
+	if !online {
+		s.onlineSince = time.Time{}
+	} else if s.onlineSince.IsZero() {
+		s.onlineSince = now
+	}
+	switch {
+	case online && now.Sub(s.onlineSince) >= LoadTimeout:
+		return NotFound
+	case s.state == Loading && (online || now.Sub(s.requestedAt) < LoadTimeout):
+		return Loading
+	}
+	return Unavailable
+}
+
+// denialOf returns how the service's policy denies the agent itself. Any cached view predates that.
+func denialOf(s viewclient.ViewStatus) denial {
+	switch {
+	case s.RejectReason == "" || s.LimitExceeded:
+		return notDenied
+	case s.Concealed:
+		return deniedConcealed
+	}
+	return deniedOpenly
+}
 
 // Status returns the state of a service's cached view, the time since the last contact with the control
 // plane, and whether a server is connected.

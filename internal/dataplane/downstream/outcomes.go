@@ -25,7 +25,7 @@ type Load struct {
 func (h *Hub) View(id Identity, service string) *view.Service {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if v, s := h.views[service], h.services[service]; v != nil && id.mayCall(v) && (s == nil || s.state != Denied) {
+	if v, s := h.views[service], h.services[service]; v != nil && id.mayCall(v) && (s == nil || s.denial == notDenied) {
 		return v
 	}
 	return nil

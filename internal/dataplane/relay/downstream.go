@@ -10,7 +10,10 @@ import (
 // subscribers, they get views to which the relay has applied the shrink cap. Call it at most once, before
 // Run.
 func (r *Relay) NewHub() *downstream.Hub {
-	r.hub = downstream.New(downstream.Config{Views: &r.client.Watch, Status: r.client.ServiceStatus, Upstream: hubUpstream{r}, Log: r.cfg.Log})
+	r.hub = downstream.New(downstream.Config{
+		Views: &r.client.Watch, Status: r.client.ServiceStatus, Upstream: hubUpstream{r},
+		OnUnlisted: r.client.RecordUnlisted, Log: r.cfg.Log,
+	})
 	return r.hub
 }
 

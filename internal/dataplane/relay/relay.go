@@ -97,6 +97,7 @@ func Open(cfg Config) (*Relay, error) {
 	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
 		Peer: cfg.Peer, Reserve: r.reserveService, Release: r.releaseService, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
+		OnUnlisted:      func(u authz.Use) { r.client.RecordUnlisted(u) },
 		DisconnectedFor: func() time.Duration { return time.Duration(r.disconnectedFor.Load()) },
 	})
 	var err error

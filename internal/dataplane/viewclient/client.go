@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/panics"
 	"github.com/fairlead-platform/fairlead/view"
@@ -92,6 +93,7 @@ type Client struct {
 	conn           connection
 	running        atomic.Bool
 	takeDownstream atomic.Pointer[func(all bool, incarnation string) []*pb.DownstreamClient] // see SetDownstream
+	unlisted       authz.UseSet                                                              // see RecordUnlisted
 	cacheDirLock   dirLock                                                                   // used only by the flush goroutine
 
 	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
@@ -122,6 +124,7 @@ type serviceState struct {
 	fromDisk      bool             // current was read from disk
 	rejectReason  string           // set if the server rejected the subscription
 	limitExceeded bool             // the rejection was caused by a capacity limit
+	concealed     bool             // the rejection was caused by default deny; the view is then not kept on disk
 }
 
 // Open loads the cache without connecting. Checksums are verified immediately, and views are decoded
@@ -395,7 +398,10 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 		c.recordWarningLocked("service " + change.Service + ": " + text)
 		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
-	x.current, x.fromDisk, x.rejectReason, x.limitExceeded = next, false, "", false
+	if old := x.current.Received(); old != nil && !slices.Equal(old.Callers, next.Received().Callers) {
+		c.unlisted.Forget(change.Service) // they are recorded again under the new list
+	}
+	x.current, x.fromDisk, x.rejectReason, x.limitExceeded, x.concealed = next, false, "", false, false
 	return next.Received(), nil
 }
 

@@ -2,6 +2,7 @@ package viewclient
 
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -25,6 +26,13 @@ func (c *Client) SetDownstream(take func(all bool, incarnation string) []*pb.Dow
 // DownstreamChanged schedules a call to the function given to SetDownstream. It does not block.
 func (c *Client) DownstreamChanged() { notify.Signal(c.ackNeeded) }
 
+// RecordUnlisted reports a client's lookup that default deny affects to the server. It does not block.
+func (c *Client) RecordUnlisted(u authz.Use) {
+	if c.unlisted.Add(u) {
+		notify.Signal(c.ackNeeded)
+	}
+}
+
 // nextAcks returns a message with new acknowledgements, or nil. newStream is set on a stream's first call.
 func (c *Client) nextAcks(serverEpoch view.Epoch, newStream bool) *pb.SubscribeRequest {
 	// Downstream clients are read last, so that the server learns of every client that has an older view
@@ -33,7 +41,10 @@ func (c *Client) nextAcks(serverEpoch view.Epoch, newStream bool) *pb.SubscribeR
 	if take := c.takeDownstream.Load(); take != nil {
 		m.Clients = (*take)(newStream, serverEpoch.Incarnation)
 	}
-	if len(m.Views)+len(m.Clients) == 0 {
+	for _, u := range c.unlisted.TakeUnsent(newStream) {
+		m.Unlisted = append(m.Unlisted, &pb.ServiceUse{Service: u.Service, Caller: u.Caller, Anonymous: u.Anonymous})
+	}
+	if len(m.Views)+len(m.Clients)+len(m.Unlisted) == 0 {
 		return nil
 	}
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}

@@ -156,7 +156,7 @@ func (c *Client) unpersistedViews() map[string]*viewcache.Entry {
 	defer c.mu.Unlock()
 	out := map[string]*viewcache.Entry{} // keyed by service
 	for service, x := range c.entries {
-		if x.current != nil && x.current != x.persisted {
+		if x.current != nil && x.current != x.persisted && !x.concealed {
 			out[service] = x.current
 		}
 	}

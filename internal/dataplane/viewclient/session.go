@@ -430,6 +430,10 @@ func (c *Client) recordRejections(services []*pb.ServiceRejection) {
 	for _, r := range services {
 		if x := c.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
 			x.rejectReason, x.limitExceeded = r.GetReason(), isLimitExceeded(r)
+			if x.concealed = r.GetConcealed(); x.concealed { // a restart must not restore the access
+				c.pendingDelete[r.GetService()] = true
+				notify.Signal(c.persistNeeded)
+			}
 			c.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
 			c.recordWarningLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
 		}

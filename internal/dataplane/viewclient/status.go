@@ -45,6 +45,8 @@ type ViewStatus struct {
 	RejectReason string
 	// LimitExceeded means that a capacity limit caused the rejection, and the client will retry.
 	LimitExceeded bool
+	// Concealed means that default deny caused the rejection.
+	Concealed bool
 }
 
 // Status returns the client's current status.
@@ -76,7 +78,7 @@ func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration,
 }
 
 func (s *serviceState) status(service string) ViewStatus {
-	v := ViewStatus{Service: service, NackReason: s.current.NackReason(), RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded}
+	v := ViewStatus{Service: service, NackReason: s.current.NackReason(), RejectReason: s.rejectReason, LimitExceeded: s.limitExceeded, Concealed: s.concealed}
 	if d := s.undecoded; d != nil {
 		v.Version, v.PersistedVersion, v.Source, v.NackReason = d.Received.Version, d.Received.Version, cachefile.SourceDisk, d.NackReason
 		return v

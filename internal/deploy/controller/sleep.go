@@ -141,6 +141,8 @@ func (c *cluster) activatorCheck(gateways []service.KnownGateway) func(string) (
 		switch {
 		case access.Reason == exposure.ReasonCallerRestricted:
 			return problem("its policy restricts callers, which gateways cannot enforce; to admit every client of a gateway, run `fairlead expose {service}`", name)
+		case access.Reason == exposure.ReasonDefaultDeny:
+			return problem("the region denies by default; to admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`", name)
 		case access.Visibility == routetable.Hidden:
 			return problem("gateways do not serve it")
 		case owner != "" && owner != name:

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -92,7 +93,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 	defer sc.mu.Unlock()
 	u := &cacheUpdate{cache: sc, original: sc.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range commit.Changes {
-		routes = routes || change.Kind == service.KindRoutes || change.Kind == exposure.Kind || change.Kind == exposure.KindPolicy
+		routes = routes || change.Kind == service.KindRoutes || change.Kind == exposure.Kind || change.Kind == exposure.KindPolicy || change.Kind == authz.KindMode
 		gateways = gateways || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
 		hosts = hosts || revoked || change.Kind == service.KindHost

@@ -5,6 +5,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -14,6 +15,7 @@ const (
 	ReasonExposed          alert.Reason = "Exposed"
 	ReasonClusterLocal     alert.Reason = "ClusterLocal"
 	ReasonCallerRestricted alert.Reason = "CallerRestricted"
+	ReasonDefaultDeny      alert.Reason = "DefaultDeny"
 	ReasonNotExposed       alert.Reason = "NotExposed"
 	ReasonTCP              alert.Reason = "TCPService"
 	ReasonPool             alert.Reason = "WorkerPool"
@@ -26,8 +28,10 @@ type Access struct {
 	Visibility routetable.Visibility
 	Reason     alert.Reason
 	HostNames  []string // starting with NAME.localhost
-	// Restricted is set if the service's policy lists allowed callers.
+	// Callers is the list in the service's policy. Restricted is set if it excludes some callers.
+	Callers    []string
 	Restricted bool
+	Exposed    bool
 }
 
 // Access decides how the service can be reached. s is empty if the service is not deployed.
@@ -39,7 +43,8 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		clusterLocal = clusterLocal || s.ClusterLocal()
 	}
 	a := Access{
-		Service: s.Service, Visibility: routetable.Hidden, Restricted: len(p.Value.AllowedCallers) > 0,
+		Service: s.Service, Visibility: routetable.Hidden, Exposed: e.Exists(),
+		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
 	switch {
@@ -53,6 +58,8 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		a.Reason = ReasonNotExposed
 	case a.Restricted && !e.Exists():
 		a.Reason = ReasonCallerRestricted
+	case clusterLocal && !e.Exists() && ix.mode == authz.Deny && len(a.Callers) == 0:
+		a.Reason = ReasonDefaultDeny // the internal listener would admit every workload
 	case clusterLocal:
 		a.Visibility, a.Reason = routetable.Internal, ReasonClusterLocal
 	case e.Exists():
@@ -70,6 +77,8 @@ var unreachableCauses = map[alert.Reason]string{
 	ReasonNotExposed: "it is not exposed. To change that, run `fairlead expose {service}`.",
 	ReasonCallerRestricted: "its policy restricts callers. " +
 		"To admit every client of a gateway, run `fairlead expose {service}`.",
+	ReasonDefaultDeny: "it is cluster-local, and the region denies by default. " +
+		"To admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`.",
 	ReasonCorrupt: "its stored policy or exposure is corrupt. " +
 		"Replace it with `fairlead policy set` or `fairlead expose {service}`.",
 }

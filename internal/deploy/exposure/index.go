@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -38,6 +39,7 @@ func decode[T any](version uint64, body []byte) (r record[T]) {
 type Index struct {
 	exposures map[string]record[Exposure]
 	policies  map[string]record[policy]
+	mode      authz.Mode
 }
 
 // NewIndex returns an empty index.
@@ -45,13 +47,15 @@ func NewIndex() *Index {
 	return &Index{exposures: map[string]record[Exposure]{}, policies: map[string]record[policy]{}}
 }
 
-// Put adds a store record. It ignores kinds other than [Kind] and [KindPolicy].
+// Put adds a store record. It ignores kinds other than [Kind], [KindPolicy] and [authz.KindMode].
 func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 	switch kind {
 	case Kind:
 		ix.exposures[name] = decode[Exposure](version, body)
 	case KindPolicy:
 		ix.policies[name] = decode[policy](version, body)
+	case authz.KindMode:
+		ix.mode = authz.DecodeMode(body)
 	}
 }
 
@@ -62,6 +66,8 @@ func (ix *Index) Delete(kind, name string) {
 		delete(ix.exposures, name)
 	case KindPolicy:
 		delete(ix.policies, name)
+	case authz.KindMode:
+		ix.mode = authz.Allow
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -15,8 +16,8 @@ import (
 // AccessIndex reads the exposures and policies of the services whose names have the prefix.
 func (rd *Reader) AccessIndex(ctx context.Context, prefix string) (*exposure.Index, error) {
 	ix := exposure.NewIndex()
-	for _, kind := range []string{exposure.Kind, exposure.KindPolicy} {
-		docs, _, err := rd.Store.List(ctx, store.Query{Kind: kind, Prefix: prefix})
+	for _, q := range []store.Query{{Kind: exposure.Kind, Prefix: prefix}, {Kind: exposure.KindPolicy, Prefix: prefix}, {Kind: authz.KindMode}} {
+		docs, _, err := rd.Store.List(ctx, q)
 		if err != nil {
 			return nil, err
 		}

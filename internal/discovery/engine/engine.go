@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -117,6 +118,9 @@ func (noopPublisher) EndTerm()                                    {}
 
 // Config configures an Engine. Store, Bucket and Sources are required.
 type Config struct {
+	// OnUnlisted, if set, is called for the services to which a gateway sends requests in report mode.
+	OnUnlisted func(authz.Use)
+
 	// Region is published in every view and endpoint. It may be empty.
 	Region string
 	Store  store.Store
@@ -138,7 +142,8 @@ type Config struct {
 // Engine tracks instances, evaluates their health and publishes views. It is active only while this
 // control-plane replica is the leader. It is safe for concurrent use.
 type Engine struct {
-	lastStream atomic.Uint64 // numbers the outcome streams
+	lastStream  atomic.Uint64 // numbers the outcome streams
+	callerRules atomic.Pointer[callerRules]
 
 	cfg Config
 	log *slog.Logger

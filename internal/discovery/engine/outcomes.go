@@ -2,7 +2,6 @@ package engine
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
@@ -59,12 +58,10 @@ func (r *ClientReceiver) lookup(position int, id string) cachedInstance {
 // NewClientReceiver returns a receiver for one client's outcomes. identity has the form ROLE/NAME or
 // agent/NAME/WORKLOAD.
 func (e *Engine) NewClientReceiver(identity string) *ClientReceiver {
-	role, name, _ := strings.Cut(identity, "/")
-	name, workload, _ := strings.Cut(name, "/")
-	caller := authz.Caller{Role: role, Name: name, Workload: workload}
+	caller := authz.ParseCaller(identity)
 	id := reporterID{stream: e.lastStream.Add(1)}
-	if role == "gateway" {
-		id = reporterID{gateway: name}
+	if caller.Role == "gateway" {
+		id = reporterID{gateway: caller.Name}
 	}
 	return &ClientReceiver{engine: e, stream: evidence.NewClientStream(identity), identity: caller, id: id}
 }
@@ -111,6 +108,7 @@ func (r *ClientReceiver) Submit(sequence uint64, observations []outcome.Observat
 			allowed := t.eval.AllowedCallers(x.service)
 			last, denied = x.service, len(allowed) > 0 && authz.Check(r.identity, x.service, allowed) != nil
 			if !denied {
+				r.recordGatewayUse(x.service, allowed)
 				t.services.get(x.service).lastRequest = time.Now()
 			}
 		}

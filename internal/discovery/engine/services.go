@@ -41,7 +41,9 @@ func (ls *leaderState) applySettings(name string) {
 
 // applyAttributes passes the settings to publish in a service's view to the evaluator.
 func (ls *leaderState) applyAttributes(name string) {
-	ls.eval.SetAttributes(name, ls.leader.ViewAttributes(name, ls.settings.policy(name).Attributes(), ls.gateways))
+	a := ls.settings.policy(name).Attributes()
+	a.Callers = ls.settings.mode.Publish(a.Callers)
+	ls.eval.SetAttributes(name, ls.leader.ViewAttributes(name, a, ls.gateways))
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
 }
 

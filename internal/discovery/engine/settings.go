@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -15,7 +16,8 @@ import (
 type settings struct {
 	contracts map[string]eligibility.Contract
 	policies  map[string]policy.Policy
-	sequence  uint64 // store sequence at which the settings were read
+	mode      authz.Mode // for policies that list no callers
+	sequence  uint64     // store sequence at which the settings were read
 
 	outcomesOnly func(service string) bool // whether request results are the only health signal
 	orchestrated func(service string) bool // whether another system starts and stops the instances
@@ -25,7 +27,7 @@ type settings struct {
 // reloadSettings reads the health contracts and policies if they have changed. It returns false if
 // the store fails. Only the tick loop may call it, because it reads ls.settings without the lock.
 func (ls *leaderState) reloadSettings(ctx context.Context) bool {
-	old, at := ls.settings, ls.leader.LastChange(KindContract, KindPolicy)
+	old, at := ls.settings, ls.leader.LastChange(KindContract, KindPolicy, authz.KindMode)
 	if at == old.sequence && at != 0 {
 		return true
 	}
@@ -38,13 +40,22 @@ func (ls *leaderState) reloadSettings(ctx context.Context) bool {
 	if !ok {
 		return false
 	}
+	mode, _, err := LoadDefaultAccess(ctx, ls.engine.cfg.Store)
+	if err != nil {
+		ls.log.Warn("cannot read settings; keeping the current ones", "kind", authz.KindMode, "error", err)
+		return false
+	}
+	ls.engine.callerRules.Store(&callerRules{mode, policies})
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
+	ls.settings.mode = mode
 	ls.settings.contracts, ls.settings.policies, ls.settings.sequence = contracts, policies, at
 	for service := range ls.services {
 		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
 			!reflect.DeepEqual(old.policies[service], policies[service]) {
 			ls.reconfigure(service)
+		} else if mode != old.mode {
+			ls.applyAttributes(service)
 		}
 	}
 	return true

@@ -165,8 +165,9 @@ func (s *sourceSink) Conflict(address string) error {
 func (s *sourceSink) checkAddressConflictLocked(address string) error {
 	for x := range s.inv.reg.All() {
 		if x.Address == address && !x.Gone && x.Source != s.name {
+			// The registrant may not be allowed to know which service has the address.
 			return errcode.New(errcode.Invalid, "use another address",
-				"address %s (instance %s of %s) is already registered as a %s endpoint", address, x.ID, x.Service, x.Source)
+				"address %s is already registered as a %s endpoint", address, x.Source)
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -32,8 +33,8 @@ type Policy struct {
 	Guard    FractionGuard     `json:"guard"` // protects against ejecting too many instances
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
-	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns. An empty list
-	// allows all callers.
+	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns, or "*" for
+	// everyone. If it is empty, the region's [authz.Mode] applies.
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
 }
 
@@ -50,7 +51,7 @@ type Ramp struct {
 	Steps []float64 `json:"steps,omitempty"`
 }
 
-// DefaultPolicy returns the policy for services that declare none. It allows all callers.
+// DefaultPolicy returns the policy for services that declare none.
 func DefaultPolicy() Policy {
 	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: FractionGuard{Fraction: 0.5, Mode: assemble.ServeAll}}
 }
@@ -119,7 +120,7 @@ func (p Policy) Validate() error {
 		if n, workload, has := strings.Cut(name, "/"); has && role == "agent" && validCallerName(workload) {
 			name = n // one workload of the agent's machine
 		}
-		rejectIf(!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s", c, strings.Join(CallerRoles(), ", "))
+		rejectIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use *, ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s", c, strings.Join(CallerRoles(), ", "))
 		rejectIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
 	}
 	return errors.Join(errs...)

@@ -42,6 +42,8 @@ type ChangeRequest struct {
 	Service, Author string
 	// Precondition is checked in the commit, so that a deleted service gets no new settings.
 	Precondition store.Check
+
+	baseVersion *uint64 // if set, the stored version from which the new value was derived
 }
 
 // Contract returns a service's health contract, or the default if none is declared.
@@ -92,6 +94,27 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
 }
 
+// AllowCallers adds entries to a service's allowed callers, and returns the complete list.
+func (s *Store) AllowCallers(ctx context.Context, r ChangeRequest, callers []string) ([]string, error) {
+	p, version, declared, err := records.Get[policy.Policy](ctx, s.Records, engine.KindPolicy, r.Service)
+	if err != nil {
+		return nil, err
+	}
+	if !declared {
+		p = policy.DefaultPolicy()
+	}
+	for _, c := range callers {
+		if !slices.Contains(p.AllowedCallers, c) {
+			p.AllowedCallers = append(p.AllowedCallers, c)
+		}
+	}
+	if err := p.Validate(); err != nil {
+		return nil, errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
+	}
+	r.baseVersion = &version
+	return p.AllowedCallers, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
+}
+
 // putWithAudit stores a service's health contract or policy, together with an audit record of the
 // changed fields. If no valid value was stored before, newValue is compared with defaults.
 func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults, newValue T) error {
@@ -102,6 +125,9 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, s
 	}
 	if !declared {
 		oldValue = defaults
+	}
+	if r.baseVersion != nil {
+		version = *r.baseVersion
 	}
 	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: auditKind}
 	if change.Changes, err = fieldChanges(oldValue, newValue); err != nil {

@@ -1,15 +1,21 @@
 // Package authz decides which callers may use a service. The control plane, relays and agents apply
 // the same check to every subscription, query and report. The allow list comes from the service's
-// policy and is distributed along with its endpoints. By default all callers are allowed.
+// policy and is distributed along with its endpoints. The region's [Mode] applies to services
+// that list no callers.
 package authz
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
-// RoleSink is the role under which a policy allows a sink. No certificate has it.
-const RoleSink = "sink"
+const (
+	// RoleSink is the role under which a policy allows a sink. No certificate has it.
+	RoleSink = "sink"
+	// RoleAgent is the only role whose workloads a policy can name.
+	RoleAgent = "agent"
+)
 
 // Caller identifies the origin of a request, by its certificate or by the agent socket it used.
 type Caller struct {
@@ -31,27 +37,34 @@ func (c Caller) String() string {
 type DeniedError struct {
 	Caller  Caller
 	Service string
+	// Concealed is set under default deny. The error is then the same for a name that does not exist.
+	Concealed bool
 }
 
 func (e *DeniedError) Error() string {
+	if e.Concealed {
+		return fmt.Sprintf("service %s does not exist or does not allow %s; run `fairlead policy default` to see denied callers", e.Service, e.Caller)
+	}
 	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", e.Service, e.Caller, e.Service)
 }
 
-// Check returns a [*DeniedError] unless c may use the service. Each allowList entry is ROLE/NAME or
-// agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *. An empty list allows everyone. Operators,
-// relays and gateways are always allowed.
+// Check returns a [*DeniedError] unless c may use the service. allowList is the published list; see
+// [Mode.Publish]. Its entries are ROLE/NAME or agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *.
 func Check(c Caller, service string, allowList []string) error {
-	// A relay authorizes its own subscribers, and routes determine what a gateway serves.
-	switch {
-	case len(allowList) == 0, c.Role == "relay", c.Role == "gateway", c.Role == "operator":
+	if IsOpen(allowList) || c.Exempt() || c.listedIn(allowList) {
 		return nil
 	}
-	for _, entry := range allowList {
-		if c.matchesAllowEntry(entry) {
-			return nil
-		}
-	}
-	return &DeniedError{c, service}
+	return &DeniedError{c, service, IsConcealed(allowList)}
+}
+
+// Exempt reports whether caller policies do not apply to c. A relay authorizes its own subscribers,
+// routes determine what a gateway serves, and package rbac authorizes operators and users.
+func (c Caller) Exempt() bool {
+	return c.Role == "relay" || c.Role == "gateway" || c.Role == "operator" || c.Role == "user"
+}
+
+func (c Caller) listedIn(allowList []string) bool {
+	return slices.ContainsFunc(allowList, c.matchesAllowEntry)
 }
 
 func (c Caller) matchesAllowEntry(entry string) bool {

@@ -3,6 +3,7 @@ package telemetry
 import (
 	"cmp"
 	"context"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -33,6 +34,7 @@ type Ops struct {
 	mu        sync.Mutex
 	checks    []*readinessCheck
 	profiling bool
+	token     string // if set, required for metrics and profiles
 }
 
 // NewOps returns a health and metrics server that is not yet listening. log may be nil.
@@ -50,6 +52,26 @@ func (o *Ops) EnableProfiling() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.profiling = true
+}
+
+// RequireToken makes /metrics and /debug/pprof/, which name services, require a bearer token. Call it
+// before Listen.
+func (o *Ops) RequireToken(token string) { o.token = token }
+
+// authorize wraps h in the check that RequireToken enables. Health checks stay open.
+func (o *Ops) authorize(h http.Handler) http.Handler {
+	if o.token == "" {
+		return h
+	}
+	want := []byte("Bearer " + o.token)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/healthz" && r.URL.Path != "/readyz" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), want) != 1 {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			writeText(w, http.StatusUnauthorized, "send the content of --metrics-token-file as a bearer token\n")
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
 }
 
 // Registry returns the registry served at /metrics.
@@ -94,7 +116,7 @@ func (o *Ops) handler(servePprof bool) http.Handler {
 		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
 	}
-	return mux
+	return o.authorize(mux)
 }
 
 // servesProfiles reports whether pprof is enabled.

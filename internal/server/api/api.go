@@ -33,10 +33,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/view"
@@ -91,11 +93,15 @@ type Config struct {
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
-	OnDenied    func(err error)
-	Diagnostics Diagnostics
-	Registry    Registry
-	Sources     *orchestrator.Manager
-	Sinks       *sinks.Manager
+	OnDenied func(err error)
+	// Unlisted, if set, holds the lookups that default deny affects.
+	Unlisted *defaultaccess.Observer
+	// AllowedCallers, if set, returns the list of callers that applies to a name without a view.
+	AllowedCallers func(service string) (list []string, loaded bool)
+	Diagnostics    Diagnostics
+	Registry       Registry
+	Sources        *orchestrator.Manager
+	Sinks          *sinks.Manager
 	// SourceSpec reads the sources whose clusters verify service-account tokens.
 	SourceSpec attestation.SourceFunc
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
@@ -174,12 +180,13 @@ type Diagnostics interface {
 
 // API holds one handler per RPC service, and the components that the daemon also calls directly.
 type API struct {
-	Artifacts   *artifact.Store
-	Enrollment  *enrollment.Service
-	Registry    *RegistryAPI
-	Resolver    *ResolveAPI
-	Attestation *attestation.Service
-	Workloads   *WorkloadAPI
+	Artifacts     *artifact.Store
+	Enrollment    *enrollment.Service
+	Registry      *RegistryAPI
+	Resolver      *ResolveAPI
+	Attestation   *attestation.Service
+	Workloads     *WorkloadAPI
+	DefaultAccess *defaultaccess.Manager
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -228,12 +235,17 @@ func New(c Config) *API {
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
+	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
+	a.DefaultAccess = &defaultaccess.Manager{
+		Store: c.Store, Observer: c.Unlisted, Access: reader.Access, Exists: health.checkServiceExists,
+		Sinks: func() ([]authz.Use, error) { return sinkUses(c.Sinks) },
+	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, access: access, sinks: c.Sinks,
+		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -252,7 +264,7 @@ func New(c Config) *API {
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
-	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
+	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
 	return a
 }
 
@@ -272,6 +284,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
+	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))

@@ -71,8 +71,12 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 	if p, _, err = a.withDeployedFields(ctx, name, p); err != nil {
 		return nil, err
 	}
+	mode, _, err := engine.LoadDefaultAccess(ctx, a.store)
+	if err != nil {
+		return nil, err
+	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared}, structToProto(p, out))
+	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared, DefaultAccess: string(mode)}, structToProto(p, out))
 }
 
 func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {

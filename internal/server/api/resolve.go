@@ -11,26 +11,42 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 )
 
 // ResolveAPI serves one-off lookups of a service's endpoints.
 type ResolveAPI struct {
-	views    Views
-	health   *healthReader
-	onDenied func(error) // called when a service's policy denies a lookup
+	views          Views
+	health         *healthReader
+	onDenied       func(error) // called when a service's policy denies a lookup
+	unlisted       *defaultaccess.Observer
+	allowedCallers func(service string) (list []string, loaded bool) // may be nil
 }
 
 // Resolve returns a service's published endpoints if the service's policy allows the caller.
 func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
-	caller := identity.PeerFromContext(ctx).ID
+	peer := identity.PeerFromContext(ctx).ID
+	caller := authz.Caller{Role: string(peer.Role), Name: peer.Name}
 	v, age := a.views.NewestView(name)
-	if v == nil {
-		return nil, a.noViewError(ctx, name)
+	var list []string
+	if v != nil {
+		list = v.Callers
+		if use, ok := authz.Unlisted(caller, false, name, list); ok {
+			a.unlisted.Record(use)
+		}
+	} else if a.allowedCallers != nil && !caller.Exempt() { // under default deny, an unknown name is forbidden too
+		var loaded bool
+		if list, loaded = a.allowedCallers(name); !loaded {
+			return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "the control plane is still starting")
+		}
 	}
-	if err := authz.Check(authz.Caller{Role: string(caller.Role), Name: caller.Name}, name, v.Callers); err != nil {
+	if err := authz.Check(caller, name, list); err != nil {
 		a.onDenied(err)
 		return nil, errcode.Wrap(errcode.Forbidden, "", err)
+	}
+	if v == nil {
+		return nil, a.noViewError(ctx, name)
 	}
 	m := wire.ResolvedProto(v)
 	m.Source, m.Connected, m.Age = "published", true, durationpb.New(age)

@@ -31,11 +31,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
 // serviceAPI serves the RPCs that deploy, change and inspect services.
 type serviceAPI struct {
+	defaults  *defaultaccess.Manager
 	store     store.Store
 	state     *state.Reader
 	writer    *desired.Writer

@@ -47,6 +47,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	for _, section := range r.Sections {
@@ -74,6 +75,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	if len(findings) > 0 {
 		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
 	}
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	return out, nil

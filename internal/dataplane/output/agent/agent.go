@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -53,11 +54,12 @@ const (
 
 // Agent serves endpoint lookups and load-balancing picks to programs on the same machine.
 type Agent struct {
-	cfg     Config
-	picks   *inFlightRequests
-	metrics metrics
-	limiter limiter
-	denied  atomic.Uint64 // requests denied by a caller policy
+	cfg       Config
+	internals viewclient.Internals
+	picks     *inFlightRequests
+	metrics   metrics
+	limiter   limiter
+	denied    atomic.Uint64 // requests denied by a caller policy
 
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
@@ -75,6 +77,7 @@ func New(cfg Config) (*Agent, error) {
 		cfg.Identity = func() string { return "" }
 	}
 	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
+	a.internals = viewclient.ResolverInternals(cfg.Resolver)
 	a.picks = newInFlightRequests(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
 	before := cfg.Resolver.PersistedServices()
@@ -155,16 +158,14 @@ func (a *Agent) resolve(ctx context.Context, caller, service string, timeout tim
 	if err := a.subscribe(service); err != nil {
 		return resolver.Resolution{}, err
 	}
-	r, err := a.cfg.Resolver.Resolve(service)
-	if err != nil && timeout > 0 {
-		ctx, cancel := context.WithTimeout(ctx, min(timeout, maxWait))
-		_ = a.cfg.Resolver.Await(ctx, service) // Resolve reports a missing view
-		cancel()
-		r, err = a.cfg.Resolver.Resolve(service)
+	r, found := a.lookup(caller, service)
+	if !found && timeout > 0 {
+		r, found = a.awaitView(ctx, caller, service, min(timeout, maxWait))
 	}
-	if err != nil {
-		return r, a.noViewError(service)
+	if !found {
+		return resolver.Resolution{}, a.noViewError(service)
 	}
+	var err error
 	switch {
 	case r.RejectReason != "" && !r.LimitExceeded: // any cached view predates the denial
 		err = a.recordDenial(service, r.RejectReason)
@@ -172,6 +173,43 @@ func (a *Agent) resolve(ctx context.Context, caller, service string, timeout tim
 		err = a.authorize(caller, service, r.View.Callers)
 	}
 	return r, err
+}
+
+// lookup returns a service's cached endpoints. found is false if there are none, or if default deny
+// conceals them from the workload.
+func (a *Agent) lookup(workload, service string) (r resolver.Resolution, found bool) {
+	r, err := a.cfg.Resolver.Resolve(service)
+	if r.View != nil {
+		if use, ok := authz.Unlisted(a.caller(workload), false, service, r.View.Callers); ok {
+			a.internals.Client.RecordUnlisted(use)
+		}
+	}
+	return r, err == nil && !a.conceals(workload, service, r)
+}
+
+// conceals reports whether the workload must not learn that the service exists.
+func (a *Agent) conceals(workload, service string, r resolver.Resolution) bool {
+	if r.RejectReason != "" && !r.LimitExceeded {
+		status, _, _ := a.internals.Client.ServiceStatus(service)
+		return status.Concealed
+	}
+	return r.View != nil && authz.IsConcealed(r.View.Callers) && authz.Check(a.caller(workload), service, r.View.Callers) != nil
+}
+
+// awaitView repeats lookup until it succeeds or the timeout passes.
+func (a *Agent) awaitView(ctx context.Context, workload, service string, timeout time.Duration) (resolver.Resolution, bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for {
+		changed := a.cfg.Resolver.Changed()
+		if r, found := a.lookup(workload, service); found || ctx.Err() != nil {
+			return r, found
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // recordDenial counts the control plane's denial of access to a service, and returns it as an error.
@@ -195,7 +233,7 @@ func (a *Agent) noViewError(service string) error {
 	s := a.cfg.Resolver.Status()
 	for _, v := range s.Services {
 		switch {
-		case v.Service != service || v.RejectReason == "":
+		case v.Service != service || v.RejectReason == "" || v.Concealed:
 		case v.LimitExceeded:
 			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached endpoints for %s: %s", service, v.RejectReason)
 		default:
@@ -205,5 +243,5 @@ func (a *Agent) noViewError(service string) error {
 	if !s.Connected {
 		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", service)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name with `fairlead get`; if it is correct, retry (the wait parameter waits for endpoints)", "no cached endpoints for service %q: the control plane has not sent any", service)
+	return errcode.New(errcode.Unavailable, "check the service name with `fairlead get` and its callers with `fairlead policy default`; if both are correct, retry (the wait parameter waits for endpoints)", "no cached endpoints for service %q: the control plane has not sent any", service)
 }

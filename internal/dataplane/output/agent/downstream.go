@@ -21,8 +21,11 @@ const (
 
 // NewHub returns the hub through which xDS and DNS clients use the agent's views. Call it at most once.
 func (a *Agent) NewHub() *downstream.Hub {
-	u := upstream{a, viewclient.ResolverInternals(a.cfg.Resolver)}
-	h := downstream.New(downstream.Config{Views: &u.Client.Watch, Status: u.Client.ServiceStatus, Upstream: u, Log: a.cfg.Log})
+	u := upstream{a, a.internals}
+	h := downstream.New(downstream.Config{
+		Views: &u.Client.Watch, Status: u.Client.ServiceStatus, Upstream: u,
+		OnUnlisted: u.Client.RecordUnlisted, Log: a.cfg.Log,
+	})
 	u.Client.SetDownstream(h.TakeUpdates)
 	return h
 }

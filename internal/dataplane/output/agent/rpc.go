@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -138,7 +140,8 @@ func parseOutcome(s string) (resolver.Outcome, bool) {
 	return resolver.Unknown, false
 }
 
-// GetAgent returns the agent's status.
+// GetAgent returns the agent's status. It omits the services that default deny conceals from the workload
+// and, so that those cannot be told from unknown names, all subscriptions that have had no response.
 func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetAgentRequest]) (*connect.Response[fairleadv1.GetAgentResponse], error) {
 	s := a.cfg.Resolver.Status()
 	m := &fairleadv1.GetAgentResponse{
@@ -146,6 +149,11 @@ func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetA
 		PicksOpen: uint64(a.picks.len()), Reported: s.Reported, Dropped: s.Dropped, Denied: a.denied.Load(), Notes: s.Warnings,
 	}
 	for _, v := range s.Services {
+		r, err := a.cfg.Resolver.Resolve(v.Service)
+		if v.Concealed || err != nil && v.RejectReason == "" || a.conceals(m.GetWorkload(), v.Service, r) {
+			m.Notes = slices.DeleteFunc(m.Notes, func(note string) bool { return strings.Contains(note, v.Service) })
+			continue
+		}
 		m.Views = append(m.Views, &fairleadv1.CachedView{
 			Service: v.Service, Version: wire.VersionText(v.ViewStatus.Version), Source: v.Source, Endpoints: uint32(v.Endpoints), NackReason: v.NackReason, Rejection: v.RejectReason,
 			OverCapacity: v.LimitExceeded,

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -34,6 +35,12 @@ type Config struct {
 	Peer func(ctx context.Context) (role, name string, err error)
 	// OnDenied, if set, is called when a subscriber is not among a service's allowed callers.
 	OnDenied func(err error)
+	// OnUnlisted, if set, is called for each lookup that default deny rejects or would reject. It must not
+	// call the Server.
+	OnUnlisted func(authz.Use)
+	// AllowedCallers, set only on the leader, returns the list that applies to a name without a view. It
+	// must not block.
+	AllowedCallers func(service string) (list []string, loaded bool)
 	// Leader, if set, returns the leader's address for redirects, or "" if it is unknown.
 	Leader func() string
 	// Clock must be monotonic; nil means time.Now.
@@ -89,6 +96,9 @@ type Server struct {
 func New(cfg Config) *Server {
 	if cfg.OnDenied == nil {
 		cfg.OnDenied = func(error) {}
+	}
+	if cfg.OnUnlisted == nil {
+		cfg.OnUnlisted = func(authz.Use) {}
 	}
 	if cfg.Release == nil {
 		cfg.Release = func(string) {}

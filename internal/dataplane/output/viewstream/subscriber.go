@@ -86,8 +86,10 @@ type subscription struct {
 	queued  bool          // waiting in one of the subscriber's send queues
 	urgent  bool          // in the urgent queue
 
-	denied   bool          // the subscriber may not call the service, so gets no views
-	deniedAt time.Duration // uptime at which access was denied
+	denied      bool          // the subscriber may not call the service, so gets no views
+	deniedAt    time.Duration // uptime at which access was denied
+	rejection   string        // the reason for the denial, once it has been queued for sending
+	claimsCache bool          // the subscriber named a cached view, which does not prove that it has one
 
 	progress   acks.Subscription
 	nackReason string
@@ -282,6 +284,7 @@ func (s *Server) detachSubscriptionLocked(service string, h *subscription) {
 func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
 	if m.GetApplied() != nil || m.GetHeartbeat() != nil {
 		s.handleDownstream(sub, m.GetApplied().GetClients())
+		s.handleUnlisted(sub, m.GetApplied().GetUnlisted())
 		s.handleAcks(sub, m.GetApplied().GetViews())
 		return nil
 	}
@@ -384,6 +387,7 @@ func (s *Server) addSubscriptionLocked(sub *subscriber, a *pb.Subscription) {
 		sub.subscriptions[a.GetService()] = h
 	}
 	h.version, h.sent, h.nackReason, h.denied = wire.Version(a.GetCached().GetVersion()), nil, "", false
+	h.rejection, h.claimsCache = "", a.GetCached() != nil
 	var err error
 	if h.digest, err = viewdiff.ParseDigest(a.GetCached().GetDigest()); err != nil || h.version.Incarnation != s.index.epoch.Incarnation {
 		h.version = view.Version{} // unusable as a delta base

@@ -124,6 +124,10 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/GetDrill":           readCluster(ReadCluster),
 	"DiscoveryAPIService/StopDrill":          writeCluster(OperateCluster),
 
+	"CallerAPIService/GetDefaultAccess": readCluster(ReadCluster),
+	"CallerAPIService/SetDefaultAccess": writeCluster(ConfigureCluster),
+	"CallerAPIService/AllowCallers":     write(DeployServices, "service"),
+
 	"ExposureAPIService/Expose":        write(DeployServices, "service"),
 	"ExposureAPIService/Unexpose":      write(DeployServices, "service"),
 	"ExposureAPIService/ListExposures": list(ReadServices),

@@ -1,0 +1,110 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type policyAllowCmd struct {
+	Name    string   `arg:"" noun:"service" help:"Name of the service."`
+	Callers []string `arg:"" name:"caller" help:"ROLE/NAME, ROLE/*, agent/NAME/WORKLOAD, or '*' for everyone."`
+	Force   bool     `name:"force" help:"Apply the change even if gateways then stop serving a public service."`
+}
+
+func (cmd *policyAllowCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.AllowCallers(c.ctx, connect.NewRequest(&fairleadv1.AllowCallersRequest{Service: cmd.Name, Callers: cmd.Callers, Force: cmd.Force}))
+	if err != nil {
+		return apiError(err)
+	}
+	if !c.out.isTable() {
+		return c.out.printProto(resp.Msg)
+	}
+	c.out.line("%s allows %s", cmd.Name, strings.Join(resp.Msg.GetAllowedCallers(), ", "))
+	return nil
+}
+
+type policyDefaultCmd struct {
+	Mode  string `arg:"" optional:"" help:"allow, report or deny. Omit it to show the mode and the callers that deny rejects."`
+	Force bool   `name:"force" help:"Switch to deny even if that rejects callers."`
+}
+
+func (cmd *policyDefaultCmd) Run(c *invocation, cl *client) error {
+	var refusal error
+	if cmd.Mode != "" {
+		if _, err := cl.SetDefaultAccess(c.ctx, connect.NewRequest(&fairleadv1.SetDefaultAccessRequest{Mode: cmd.Mode, Force: cmd.Force})); err != nil {
+			if refusal = apiError(err); errcode.CodeOf(refusal) != errcode.Conflict {
+				return refusal
+			}
+		}
+	}
+	resp, err := cl.GetDefaultAccess(c.ctx, connect.NewRequest(&fairleadv1.GetDefaultAccessRequest{}))
+	if err != nil {
+		return apiError(err)
+	}
+	if c.out.isTable() {
+		printDefaultAccess(c.out, resp.Msg)
+	} else if err := c.out.printProto(resp.Msg); err != nil {
+		return err
+	}
+	if cmd.Mode == string(authz.Deny) && refusal == nil {
+		fmt.Fprintln(c.env.Stderr, "note: public services stay public at the gateways, and /metrics names services "+
+			"unless you use --metrics-token-file; see docs/howto/default-deny.md")
+	}
+	return refusal
+}
+
+// modeEffects describes what each mode means for a service that lists no callers.
+var modeEffects = map[authz.Mode]string{
+	authz.Allow:  "every workload may resolve a service that lists no callers",
+	authz.Report: "every workload may resolve a service that lists no callers, and is recorded",
+	authz.Deny:   "no workload may resolve a service that lists no callers",
+}
+
+func printDefaultAccess(p *printer, m *fairleadv1.GetDefaultAccessResponse) {
+	sanitizeFields(m)
+	mode := authz.Mode(m.GetMode())
+	p.line("default: %s (%s)", mode, modeEffects[mode])
+	if mode == authz.Allow {
+		return
+	}
+	verb := "would be"
+	if mode == authz.Deny {
+		verb = "are"
+	}
+	if m.GetTruncated() {
+		p.line("Some callers are missing, because there were too many to record.")
+	}
+	if len(m.GetServices()) == 0 {
+		p.line("No callers seen since %s %s denied.", formatTime(m.GetObservedSince()), verb)
+		return
+	}
+	p.line("\nThese callers, seen since %s, %s denied:", formatTime(m.GetObservedSince()), verb)
+	var rows [][]string
+	for _, s := range m.GetServices() {
+		for _, c := range s.GetCallers() {
+			name := c.GetCaller()
+			if authz.ParseCaller(name).Role == "gateway" {
+				name += " (clients of its internal listener)"
+			} else if c.GetAnonymous() {
+				name += " (clients without an identity)"
+			}
+			rows = append(rows, []string{name, s.GetService(), formatTime(c.GetLastSeen())})
+		}
+	}
+	p.printTable("CALLER\tSERVICE\tLAST SEEN", rows)
+	p.line("\nTo allow them:")
+	for _, s := range m.GetServices() {
+		if s.GetExpose() != "" {
+			p.line("  fairlead expose %s --visibility %s", s.GetService(), s.GetExpose())
+		}
+		if len(s.GetAllow()) > 0 {
+			p.line("  fairlead policy allow %s %s", s.GetService(), strings.ReplaceAll(strings.Join(s.GetAllow(), " "), authz.Everyone, "'*'"))
+		}
+	}
+}

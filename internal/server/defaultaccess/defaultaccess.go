@@ -1,0 +1,221 @@
+// Package defaultaccess changes the region's mode for services that list no callers, and lists the
+// callers that default deny rejects or would reject. See docs/adr/0064.
+package defaultaccess
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Observer collects the lookups that default deny affects, on the leader. The zero value is ready to
+// use. It is safe for concurrent use.
+type Observer struct {
+	uses  authz.UseSet
+	since atomic.Pointer[time.Time]
+}
+
+// Record adds a use.
+func (o *Observer) Record(u authz.Use) { o.uses.Add(u) }
+
+// Restart discards all uses. Connected clients report theirs again when the leader or the mode changes.
+func (o *Observer) Restart() {
+	o.uses.Reset()
+	o.since.Store(new(time.Now()))
+}
+
+// Manager reads and changes the mode. All fields are required.
+type Manager struct {
+	Store    store.Store
+	Observer *Observer
+	// Access returns how a service can be reached through gateways, and the callers that it declares.
+	Access func(ctx context.Context, service string) (exposure.Access, error)
+	// Exists returns an error with code NotFound if there is no such service.
+	Exists func(ctx context.Context, service string) error
+	// Sinks returns a use for each sink.
+	Sinks func() ([]authz.Use, error)
+}
+
+// Status is the mode and, unless it is Allow, the callers that Deny rejects or would reject.
+type Status struct {
+	Mode          authz.Mode
+	Services      []AffectedService // sorted by name
+	ObservedSince time.Time
+	Truncated     bool // some callers were not recorded
+
+	version uint64 // of the stored mode
+}
+
+// AffectedService is a service with unlisted callers, and the changes that would allow them.
+type AffectedService struct {
+	Service string
+	Callers []Caller // sorted
+	// Allow holds the entries to add to the policy. They must be added together, because a list is
+	// enforced in every mode as soon as it has one entry.
+	Allow []string
+	// Expose, if set, is the visibility with which to expose the service first.
+	Expose string
+}
+
+// Caller is an unlisted caller of a service. LastSeen is zero for a sink.
+type Caller struct {
+	authz.Use
+	LastSeen time.Time
+}
+
+// Status returns the mode and the affected callers. If service is set, it omits all other services.
+func (m *Manager) Status(ctx context.Context, service string) (s Status, err error) {
+	if s.Mode, s.version, err = engine.LoadDefaultAccess(ctx, m.Store); err != nil || s.Mode == authz.Allow {
+		return s, err
+	}
+	seen, truncated := m.Observer.uses.Snapshot()
+	if s.Truncated = truncated; m.Observer.since.Load() != nil {
+		s.ObservedSince = *m.Observer.since.Load()
+	}
+	sinks, err := m.Sinks()
+	if err != nil {
+		return s, err
+	}
+	byService := map[string][]Caller{}
+	for _, u := range slices.AppendSeq(sinks, maps.Keys(seen)) {
+		if service == "" || u.Service == service {
+			byService[u.Service] = append(byService[u.Service], Caller{u, seen[u]})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byService)) {
+		err := m.Exists(ctx, name)
+		if errcode.CodeOf(err) == errcode.NotFound {
+			continue
+		}
+		access, accessErr := m.Access(ctx, name)
+		if err := cmp.Or(err, accessErr); err != nil {
+			return s, err
+		}
+		if a := affected(s.Mode, access, byService[name]); len(a.Callers) > 0 {
+			s.Services = append(s.Services, a)
+		}
+	}
+	return s, nil
+}
+
+// affected selects the callers that Deny rejects under the service's current policy.
+func affected(mode authz.Mode, access exposure.Access, callers []Caller) AffectedService {
+	a := AffectedService{Service: access.Service}
+	list := authz.Deny.Publish(access.Callers)
+	if authz.IsOpen(list) || mode == authz.Report && access.Restricted {
+		return a // the mode makes no difference
+	}
+	slices.SortFunc(callers, func(x, y Caller) int { return cmp.Compare(x.Caller, y.Caller) })
+	for _, c := range callers {
+		switch caller := authz.ParseCaller(c.Caller); {
+		case caller.Role == "gateway":
+			if access.Exposed || access.Reason != exposure.ReasonClusterLocal && access.Reason != exposure.ReasonDefaultDeny {
+				continue
+			}
+			a.Expose = "cluster-local"
+		case c.Anonymous:
+			a.Allow = append(a.Allow, authz.Everyone)
+		case authz.Check(caller, a.Service, list) != nil:
+			a.Allow = append(a.Allow, c.Caller)
+		default:
+			continue
+		}
+		a.Callers = append(a.Callers, c)
+	}
+	if slices.Contains(a.Allow, authz.Everyone) {
+		a.Allow, a.Expose = []string{authz.Everyone}, ""
+	} else if len(a.Allow) > 0 && access.Reason == exposure.ReasonPublic {
+		a.Expose = "public"
+	}
+	return a
+}
+
+// minObservation is the time that connected clients get to report their uses after a restart of the
+// [Observer].
+const minObservation = 3 * time.Second
+
+// Set stores the mode. Unless force is set, it switches to Deny only from Report, and only if that
+// rejects no known caller; the error then has the code Conflict.
+func (m *Manager) Set(ctx context.Context, mode authz.Mode, force bool) error {
+	if !mode.Valid() {
+		return errcode.New(errcode.Invalid, "use allow, report or deny", "unknown mode %q", mode)
+	}
+	current, version, err := engine.LoadDefaultAccess(ctx, m.Store)
+	if err != nil {
+		return err
+	}
+	if mode == authz.Deny && current != mode && !force {
+		if since := m.Observer.since.Load(); since != nil && current == authz.Report {
+			retry.Sleep(ctx, minObservation-time.Since(*since))
+		}
+		s, err := m.Status(ctx, "")
+		if err = cmp.Or(err, s.checkSafeToDeny()); err != nil {
+			return err
+		}
+		version = s.version
+	}
+	var tx records.Tx
+	tx.Put(authz.KindMode, authz.ModeRecordName, version, authz.ModeRecord{Mode: mode})
+	if current == authz.Allow { // before the commit, so that no use under the new mode is lost
+		m.Observer.Restart()
+	}
+	return tx.Commit(ctx, m.Store)
+}
+
+func (s Status) checkSafeToDeny() error {
+	switch {
+	case s.Mode == authz.Allow:
+		return errcode.New(errcode.Conflict, "run `fairlead policy default report` to find them first, or add --force",
+			"cannot deny by default: the callers that would be denied are unknown")
+	case len(s.Services) > 0:
+		return errcode.New(errcode.Conflict, "allow them as `fairlead policy default` shows, or add --force",
+			"cannot deny by default: callers of %d service(s) would be denied", len(s.Services))
+	case s.Truncated:
+		return errcode.New(errcode.Conflict, "switch to allow and back to report to observe them again, or add --force",
+			"cannot deny by default: there were too many callers to record")
+	}
+	return nil
+}
+
+var (
+	modeDesc = prometheus.NewDesc("fairlead_authz_default_access",
+		"1 for the region's mode for services that list no callers: allow, report or deny.", []string{"mode"}, nil)
+	unlistedDesc = prometheus.NewDesc("fairlead_authz_unlisted_pairs",
+		"Pairs of caller and service that default deny rejects or, in report mode, would reject.", nil, nil)
+)
+
+// Describe implements [prometheus.Collector].
+func (m *Manager) Describe(ch chan<- *prometheus.Desc) {
+	ch <- modeDesc
+	ch <- unlistedDesc
+}
+
+// Collect implements [prometheus.Collector]. It reports nothing while the status is unavailable, as on a
+// standby in report or deny mode.
+func (m *Manager) Collect(ch chan<- prometheus.Metric) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	s, err := m.Status(ctx, "")
+	if err != nil {
+		return
+	}
+	pairs := 0
+	for _, a := range s.Services {
+		pairs += len(a.Callers)
+	}
+	ch <- prometheus.MustNewConstMetric(modeDesc, prometheus.GaugeValue, 1, string(s.Mode))
+	ch <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(pairs))
+}
