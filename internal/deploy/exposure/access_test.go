@@ -6,6 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -53,6 +54,28 @@ func TestAccess(t *testing.T) {
 		c.snapshot.Service = "web"
 		if got := ix.Access(&c.snapshot); got.Visibility != c.want || got.Condition().Reason != c.reason {
 			t.Errorf("%s: Access = %v (%s), want %v (%s)", name, got.Visibility, got.Reason, c.want, c.reason)
+		}
+	}
+}
+
+func TestAccess_DefaultDenyClosesOnlyTheInternalListener(t *testing.T) {
+	for _, c := range []struct {
+		clusterLocal bool
+		kind, body   string
+		want         routetable.Visibility
+	}{
+		{false, "", "", routetable.Public},
+		{true, "", "", routetable.Hidden},
+		{true, Kind, "{}", routetable.Internal},
+		{true, KindPolicy, `{"allowedCallers": ["*"]}`, routetable.Internal},
+	} {
+		ix := NewIndex()
+		ix.Put(authz.KindMode, authz.ModeRecordName, 1, []byte(`{"mode": "deny"}`))
+		ix.Put(c.kind, "web", 1, []byte(c.body))
+		s := service.Snapshot{Service: "web", Desired: service.Doc[service.Desired]{Version: 1}}
+		s.Desired.Value.ClusterLocal = c.clusterLocal
+		if got := ix.Access(&s); got.Visibility != c.want {
+			t.Errorf("%+v: Access = %v (%s)", c, got.Visibility, got.Reason)
 		}
 	}
 }

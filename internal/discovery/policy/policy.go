@@ -120,7 +120,7 @@ func (p Policy) Validate() error {
 		if n, workload, has := strings.Cut(name, "/"); has && role == "agent" && validCallerName(workload) {
 			name = n // one workload of the agent's machine
 		}
-		rejectIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use *, ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s", c, strings.Join(CallerRoles(), ", "))
+		rejectIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s, or * for everyone", c, strings.Join(CallerRoles(), ", "))
 		rejectIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
 	}
 	return errors.Join(errs...)

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -204,6 +205,20 @@ func TestProfiling_OffByDefault(t *testing.T) {
 		}
 		if err := o.Shutdown(t.Context()); err != nil {
 			t.Error(err)
+		}
+	}
+}
+
+func TestOps_TokenProtectsMetricsAndProfiles(t *testing.T) {
+	o := NewOps(nil)
+	o.RequireToken("right")
+	for path, open := range map[string]bool{"/metrics": false, "/debug/pprof/": false, "/healthz": true, "/readyz": true} {
+		for _, token := range []string{"", "wrong", "right"} {
+			r, w := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder()
+			r.Header.Set("Authorization", "Bearer "+token)
+			if o.handler(true).ServeHTTP(w, r); (w.Code == http.StatusOK) != (open || token == "right") {
+				t.Errorf("%s with the token %q: status %d", path, token, w.Code)
+			}
 		}
 	}
 }

@@ -75,7 +75,7 @@ func callerSections(ctx context.Context, m *defaultaccess.Manager, service strin
 	access, accessErr := m.Access(ctx, service)
 	var lines alert.List
 	switch {
-	case err != nil || accessErr != nil || s.Mode == authz.Allow && len(access.Callers) == 0:
+	case err != nil || accessErr != nil || access.Reason == exposure.ReasonPool || s.Mode == authz.Allow && len(access.Callers) == 0:
 		return nil
 	case access.Restricted:
 		lines.Add("CallersListed", "Only these callers may resolve the service: {callers}.", access.Callers)

@@ -182,7 +182,7 @@ func (s Status) checkSafeToDeny() error {
 			"cannot deny by default: the callers that would be denied are unknown")
 	case len(s.Services) > 0:
 		return errcode.New(errcode.Conflict, "allow them as `fairlead policy default` shows, or add --force",
-			"cannot deny by default: callers of %d service(s) would be denied", len(s.Services))
+			"cannot deny by default: known callers would be denied")
 	case s.Truncated:
 		return errcode.New(errcode.Conflict, "switch to allow and back to report to observe them again, or add --force",
 			"cannot deny by default: there were too many callers to record")

@@ -31,6 +31,7 @@ type fixture struct {
 	socket, port *http.Client
 	address      string // TCP address
 	changed      func() <-chan struct{}
+	status       func() resolver.Status
 	stop         func()
 }
 
@@ -71,7 +72,7 @@ func startWithResolver(t *testing.T, rc resolver.Config, cfg agent.Config) *fixt
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
 	}
-	l := &fixture{t: t, address: tcp.Addr().String(), changed: r.Changed, socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}}}
+	l := &fixture{t: t, address: tcp.Addr().String(), changed: r.Changed, status: r.Status, socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}}}
 	once := false
 	l.stop = func() {
 		if once {
@@ -344,8 +345,8 @@ func TestAgent_LimitsUnresolvedSubscriptions(t *testing.T) {
 		l.get(fmt.Sprint("/v1/resolve/unknown-", i))
 	}
 	views := map[string]bool{} // keyed by service
-	for _, v := range l.get("/v1/status").body["views"].([]any) {
-		views[v.(map[string]any)["service"].(string)] = true
+	for _, v := range l.status().Services {
+		views[v.Service] = true
 	}
 	if len(views) > 210 || !views["payments"] || !views["unknown-299"] || views["unknown-0"] {
 		t.Errorf("unexpected set of %d subscriptions: %v", len(views), slices.Sorted(maps.Keys(views)))

@@ -51,8 +51,8 @@ func CheckAllowed(name string, v *view.Service) (p Problem, ok bool) {
 		return p, true
 	}
 	return Problem{
-		Reason: CallerDenied, Message: fmt.Sprintf("the policy of %s restricts its callers, and does not allow this sink", v.Name),
-		Remedy: fmt.Sprintf("add %s/%s to allowedCallers with `fairlead policy set %s`", authz.RoleSink, name, v.Name),
+		Reason: CallerDenied, Message: fmt.Sprintf("this sink is not an allowed caller of %s", v.Name),
+		Remedy: fmt.Sprintf("run `fairlead policy allow %s %s/%s`", v.Name, authz.RoleSink, name),
 	}, false
 }
 

@@ -45,10 +45,11 @@ import (
 
 // cluster is a control plane, with agents and relays, on an in-memory network in virtual time.
 type cluster struct {
-	t       *testing.T
-	leader  *viewstream.Server
-	metrics *prometheus.Registry // of the xDS server that was started last
-	counter uint64
+	t        *testing.T
+	leader   *viewstream.Server
+	metrics  *prometheus.Registry // of the xDS server that was started last
+	counter  uint64
+	unlisted authz.UseSet // recorded by the leader
 
 	mu        sync.Mutex
 	listeners map[string]*bufconn.Listener
@@ -69,7 +70,7 @@ func eachVariant(t *testing.T, test func(t *testing.T, c *cluster, delta bool)) 
 
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, listeners: map[string]*bufconn.Listener{}, stops: map[string]func(){}}
-	c.leader = viewstream.New(viewstream.Config{Peer: peerFromMetadata})
+	c.leader = viewstream.New(viewstream.Config{Peer: peerFromMetadata, OnUnlisted: func(u authz.Use) { c.unlisted.Add(u) }})
 	c.leader.Views.BeginTerm(epoch)
 	c.startLeader()
 	return c
