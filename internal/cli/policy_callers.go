@@ -97,7 +97,7 @@ func printDefaultAccess(p *printer, m *fairleadv1.GetDefaultAccessResponse) {
 			rows = append(rows, []string{name, s.GetService(), formatTime(c.GetLastSeen())})
 		}
 	}
-	p.printTable("CALLER\tSERVICE\tLAST SEEN", rows)
+	p.printTable("CALLER SERVICE LAST-SEEN", rows)
 	p.line("\nTo allow them:")
 	for _, s := range m.GetServices() {
 		if s.GetExpose() != "" {
