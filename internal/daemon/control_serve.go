@@ -52,13 +52,20 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot load the revocation list: %w", err), ln.Close(), c.socket.Close())
 	}
+	if err := c.api.Users.ReserveOperatorName(ctx, operatorName()); err != nil {
+		c.p.log.Warn("cannot reserve the name of the operator credential", "error", err)
+	}
+	// A replica that has resigned still serves requests, so this task stops only when it closes.
+	c.closers = append(c.closers, startTask(ctx, c.api.Users.Authenticator.Run).stop)
 	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
 	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
-	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
+	auditor := api.Auditor{Recorder: c.audit}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
+	guard.Authenticate = c.api.Users.Authenticator.Authenticate
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
-		grpc.Creds(identity.ServerCredentials(c.revoked)),
-		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
-		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
+		grpc.Creds(c.keys.ServerCredentials(c.revoked)),
+		grpc.ChainUnaryInterceptor(guard.Unary, auditor.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(guard.Stream, auditor.Stream, validate.Stream))...)
 	c.hosts.Register(c.grpc)
 	c.gateways.Register(c.grpc)
 	c.views.Register(c.grpc)
@@ -72,11 +79,14 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	handler := c.leaderProxy.Wrap(c.api.Handler())
 	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.tlsServer.ConnState = c.keys.HTTPConnState()
+	c.startRotation(ctx)
 	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.auditTask = startTask(ctx, c.audit.Run)
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.
 	c.electionTask = startTask(ctx, func(ctx context.Context) error {
-		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), leader.Task{Run: c.runDiscovery})
+		c.elector.Run(ctx, c.deploy.Task(), c.queues.Task(), c.jobs.Task(), c.auditLog.Task(), leader.Task{Run: c.runDiscovery})
 		return nil
 	})
 	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
@@ -106,16 +116,24 @@ func (c *controlRole) syncRevocations(ctx context.Context) error {
 func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
 	tick := time.NewTicker(5 * time.Minute)
 	defer tick.Stop()
+	caVersion := c.ca.Roots().Version
 	for {
 		_, revoked := c.revoked.List()
+		rotated := c.ca.Changed()
 		if err := c.refreshCredentials(apiAddr); err != nil {
 			c.p.log.Error("cannot renew the control plane's credentials", "error", err)
+		}
+		if current := c.ca.Roots().Version; current != caVersion {
+			caVersion = current
+			c.leaderProxy.Close() // its connections use the previous certificate
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-revoked:
 			continue // the operator credential may need replacing
+		case <-rotated:
+			continue
 		case <-tick.C:
 		}
 		c.logKeyError(ctx) // another replica may have created the key since startup
@@ -128,6 +146,9 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 		}
 		if err := c.api.Enrollment.DeleteExpiredTokens(ctx); err != nil {
 			c.p.log.Warn("cannot delete expired join tokens", "error", err)
+		}
+		if err := c.api.Users.DeleteExpiredSessions(ctx); err != nil {
+			c.p.log.Warn("cannot delete expired OIDC sessions", "error", err)
 		}
 		if err := c.api.Enrollment.ReleaseExpiredNames(ctx); err != nil {
 			c.p.log.Warn("cannot release the names of stopped workloads", "error", err)

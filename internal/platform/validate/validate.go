@@ -52,6 +52,7 @@ var stringRules = map[string]stringRule{
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
 	"security_token":                 singleLine(maxCSRBytes),
+	"RenewAssignmentsRequest.tokens": singleLine(maxTextBytes),
 	"assignment_token":               singleLine(maxTextBytes),
 	"detail":                         singleLine(maxTextBytes),
 	"exit_status":                    singleLine(maxTextBytes),
@@ -79,7 +80,9 @@ var checkedByHandler = map[string]bool{
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,
 
-	"KubernetesProof.jwt": true, // errors must not quote a credential
+	"KubernetesProof.jwt":   true, // errors must not quote a credential
+	"LoginRequest.id_token": true,
+	"OIDCProvider.ca_pem":   true,
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

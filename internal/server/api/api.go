@@ -33,14 +33,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
+	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -90,6 +94,12 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Audit, if set, records calls. Store must then be an [audit.Store].
+	Audit *audit.Recorder
+	// AuditLog is optional. The default reads Store and Bucket.
+	AuditLog *auditlog.Log
+	// Rotation rotates CA. If it is nil, CAAPIService is not served.
+	Rotation *carotation.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -113,6 +123,8 @@ type Config struct {
 	IsControlPlaneHost func(host string) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
+	// Address is the HOST:PORT that this replica advertises, which users are told to log in to.
+	Address string
 	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
 	MinReady time.Duration
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
@@ -186,6 +198,7 @@ type API struct {
 	Resolver      *ResolveAPI
 	Attestation   *attestation.Service
 	Workloads     *WorkloadAPI
+	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
 
 	services  *serviceAPI
@@ -198,9 +211,13 @@ type API struct {
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
+	users     *userAPI
+	rotation  *carotation.Manager
 	log       *slog.Logger
 
 	authorizer authorizer
+	auditor    Auditor
+	audit      *auditAPI
 }
 
 // New builds the handlers.
@@ -244,6 +261,10 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	if c.AuditLog == nil {
+		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
+	}
+	a.auditor, a.audit = Auditor{c.Audit}, &auditAPI{log: c.AuditLog, store: c.Store}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
@@ -263,7 +284,12 @@ func New(c Config) *API {
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
+	if a.rotation = c.Rotation; a.rotation != nil {
+		a.Enrollment.SyncCA = a.rotation.Sync
+	}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
+	a.Users = users.New(c.Store, c.CA, a.log)
+	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address}
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
@@ -274,7 +300,7 @@ func New(c Config) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{log: a.log}, a.authorizer),
+		connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer),
 		connect.WithReadMaxBytes(8 << 20),
 		connect.WithCodec(strictJSON{"json"}),
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
@@ -288,13 +314,19 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
+	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.rotation != nil {
+		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
+	}
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
+	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, append(opts, connect.WithReadMaxBytes(64<<10))...))
 	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
 	return rejectUnknownMethods(mux)
 }

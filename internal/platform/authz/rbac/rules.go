@@ -150,6 +150,9 @@ var rules = map[string]Rule{
 	"SourceAPIService/ListSources":       readCluster(ReadCluster),
 	"SourceAPIService/SetServiceSources": writeCluster(ConfigureCluster),
 
+	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
+	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
@@ -166,6 +169,23 @@ var rules = map[string]Rule{
 	"IdentityService/IssueCaller":    writeCluster(ManageIdentities),
 	"IdentityService/RevokeIdentity": writeCluster(ManageIdentities),
 	"IdentityService/ListIdentities": readCluster(ReadCluster),
+
+	"UserAPIService/CreateUser":         writeCluster(ManageUsers),
+	"UserAPIService/UpdateUser":         writeCluster(ManageUsers),
+	"UserAPIService/DeleteUser":         writeCluster(ManageUsers),
+	"UserAPIService/ListUsers":          readCluster(ManageUsers),
+	"UserAPIService/CreateUserToken":    writeCluster(ManageUsers),
+	"UserAPIService/RevokeUserToken":    writeCluster(ManageUsers),
+	"UserAPIService/SetOIDCProvider":    writeCluster(ManageUsers),
+	"UserAPIService/GetOIDCProvider":    readCluster(ManageUsers),
+	"UserAPIService/DeleteOIDCProvider": writeCluster(ManageUsers),
+	"UserAPIService/SetOIDCGroup":       writeCluster(ManageUsers),
+	"UserAPIService/WhoAmI":             {Permission: ReadCluster, Scope: AnyScope},
+	"UserAPIService/Logout":             {Permission: ReadCluster, Scope: AnyScope, Audit: AuditCalls},
+	"CAAPIService/GetCAStatus":    readCluster(ManageIdentities),
+	"CAAPIService/RotateCA":       writeCluster(ManageIdentities),
+	"CAAPIService/RetireCA":       writeCluster(ManageIdentities),
+	"CAAPIService/GetTrustBundle": {Permission: ReadServices, Scope: AnyScope},
 
 	"BindingAPIService/SetBinding":    writeCluster(ManageIdentities),
 	"BindingAPIService/DeleteBinding": writeCluster(ManageIdentities),
