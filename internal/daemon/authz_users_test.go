@@ -29,11 +29,13 @@ var userAccess = []struct {
 		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
+		GetDefaultAccess
 		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
 		ListBindings`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
+		AllowCallers
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
@@ -42,6 +44,7 @@ var userAccess = []struct {
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
+		SetDefaultAccess
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
