@@ -79,6 +79,7 @@ type commands struct {
 	Secret    secretCmd    `cmd:"" group:"Manage" help:"Store passwords and keys for services."`
 	Queue     queueCmd     `cmd:"" group:"Manage" help:"Publish and inspect the tasks that worker pools run."`
 	Health    healthCmd    `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
+	Override  overrideCmd  `cmd:"" group:"Manage" help:"Take instances out of rotation for a limited time."`
 	Contract  contractCmd  `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy    policyCmd    `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
 	Expose    exposeCmd    `cmd:"" group:"Manage" help:"Make a service reachable through gateways, or list exposures."`

@@ -38,15 +38,16 @@ type client struct {
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
-	secrets  fairleadv1connect.SecretAPIServiceClient
-	jobs     fairleadv1connect.JobAPIServiceClient
-	queues   fairleadv1connect.QueueAPIServiceClient
-	admin    fairleadv1connect.AdminAPIServiceClient
-	registry fairleadv1connect.RegistryServiceClient
-	identity fairleadv1connect.IdentityServiceClient
-	bindings fairleadv1connect.BindingAPIServiceClient
-	resolve  fairleadv1connect.ResolveServiceClient
-	close    func()
+	overrides fairleadv1connect.OverrideAPIServiceClient
+	secrets   fairleadv1connect.SecretAPIServiceClient
+	jobs      fairleadv1connect.JobAPIServiceClient
+	queues    fairleadv1connect.QueueAPIServiceClient
+	admin     fairleadv1connect.AdminAPIServiceClient
+	registry  fairleadv1connect.RegistryServiceClient
+	identity  fairleadv1connect.IdentityServiceClient
+	bindings  fairleadv1connect.BindingAPIServiceClient
+	resolve   fairleadv1connect.ResolveServiceClient
+	close     func()
 }
 
 // dial connects to --api if it is set. Otherwise it tries the socket in the data directory and then
@@ -121,6 +122,7 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
+		overrides:                 fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 )
 
 var healthReasons = map[service.HealthReason]string{
@@ -19,6 +20,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonScaledToZero:        "scaled to zero",
 	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
+	service.ReasonInstancesOverridden: "instances overridden",
 	service.ReasonInstancesNotRunning: "instances not running",
 }
 
@@ -40,6 +42,9 @@ func healthText(h *fairleadv1.ServiceHealth) string {
 	text := fmt.Sprintf("%s, %s healthy", healthStateText(h), healthyCountText(h))
 	if h.GetReasonCode() == string(service.ReasonScaledToZero) {
 		text = healthStateText(h) + ", idle until the next request"
+	}
+	if n := h.GetOverridden(); n > 0 {
+		text += fmt.Sprintf(", %d overridden", n)
 	}
 	if hosts := h.GetUnreachableHosts(); len(hosts) > 0 {
 		text += "; no contact with " + strings.Join(hosts, ", ")
@@ -156,6 +161,9 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 }
 
 func policyChangeRow(p *fairleadv1.PolicyChange) []string {
+	if changes := p.GetChanges(); p.GetKind() == override.EventKind && len(changes) == 1 {
+		return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), changes[0].GetNew()}
+	}
 	author := cmp.Or(p.GetAuthor(), "unknown")
 	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + strings.Join(formatFieldChanges(p), ", ")}
 }

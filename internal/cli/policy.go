@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -34,14 +35,23 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 }
 
 type policySetCmd struct {
-	Name  string `arg:"" noun:"service" help:"Name of the service."`
-	File  string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
-	Force bool   `name:"force" help:"Apply the policy even if it is unsafe."`
+	Name           string `arg:"" noun:"service" help:"Name of the service."`
+	File           string `short:"f" name:"file" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
+	MaxUnavailable string `name:"max-unavailable" placeholder:"N|N%" help:"Disruption budget: how many instances may be unavailable after an override. Without --file, the other settings are kept. Default: 25%."`
+	Force          bool   `name:"force" help:"Apply the policy even if it is unsafe."`
 }
 
 func (cmd *policySetCmd) Run(c *invocation) error {
 	m := &fairleadv1.ServicePolicy{}
-	if err := c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m); err != nil {
+	budget, err := parseDisruptionBudget(cmd.MaxUnavailable)
+	switch {
+	case err != nil:
+	case cmd.File != "":
+		err = c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m)
+	case budget == nil:
+		err = errcode.New(errcode.Invalid, "use --file or --max-unavailable", "nothing to set")
+	}
+	if err != nil {
 		return err
 	}
 	cl, err := c.dial()
@@ -49,6 +59,14 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if cmd.File == "" {
+		current, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
+		if err != nil {
+			return apiError(err)
+		}
+		m, cmd.Force = current.Msg.GetPolicy(), true // any unsafe setting was accepted earlier
+	}
+	m.DisruptionBudget = cmp.Or(budget, m.GetDisruptionBudget())
 	resp, err := cl.SetPolicy(c.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force}))
 	if err != nil {
 		return apiError(err)
@@ -58,6 +76,21 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
 	}
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
+}
+
+// parseDisruptionBudget parses a count or a percentage. It returns nil if text is empty.
+func parseDisruptionBudget(text string) (*fairleadv1.DisruptionBudget, error) {
+	digits, isPercent := strings.CutSuffix(text, "%")
+	n, err := strconv.ParseInt(digits, 10, 32)
+	switch {
+	case text == "":
+		return nil, nil
+	case err != nil:
+		return nil, errcode.New(errcode.Invalid, "use a count such as 2, or a percentage such as 25%", "invalid --max-unavailable %q", text)
+	case isPercent:
+		return &fairleadv1.DisruptionBudget{MaxUnavailablePercent: new(int32(n))}, nil
+	}
+	return &fairleadv1.DisruptionBudget{MaxUnavailable: new(int32(n))}, nil
 }
 
 // readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of

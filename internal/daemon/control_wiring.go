@@ -160,6 +160,7 @@ func (c *controlRole) wireComponents() {
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
 	})
 	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector())
+	c.p.ops.Registry().MustRegister(c.api.Overrides.Collector())
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader,
@@ -289,7 +290,7 @@ type verdictAdapter struct{ *engine.Engine }
 
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
-	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Overridden: r.Overridden, Reason: r.Reason}
 }
 
 // newSecretFetchCounter registers the metric for hosts' requests for secrets, and returns a function

@@ -5293,9 +5293,10 @@ type ServicePolicy struct {
 	// One of http (the default), http2, grpc and tcp. Gateways do not carry tcp.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// At most 32 labels, in Kubernetes syntax.
-	Labels        map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Labels           map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	DisruptionBudget *DisruptionBudget `protobuf:"bytes,110,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5377,6 +5378,68 @@ func (x *ServicePolicy) GetLabels() map[string]string {
 	return nil
 }
 
+func (x *ServicePolicy) GetDisruptionBudget() *DisruptionBudget {
+	if x != nil {
+		return x.DisruptionBudget
+	}
+	return nil
+}
+
+// DisruptionBudget limits how many of a service's instances may be unavailable after an override. Set
+// at most one field. The default is 25%.
+type DisruptionBudget struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	MaxUnavailable *int32                 `protobuf:"varint,1,opt,name=max_unavailable,json=maxUnavailable,proto3,oneof" json:"max_unavailable,omitempty"`
+	// Rounded down, but to at least one instance.
+	MaxUnavailablePercent *int32 `protobuf:"varint,2,opt,name=max_unavailable_percent,json=maxUnavailablePercent,proto3,oneof" json:"max_unavailable_percent,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
+}
+
+func (x *DisruptionBudget) Reset() {
+	*x = DisruptionBudget{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DisruptionBudget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DisruptionBudget) ProtoMessage() {}
+
+func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DisruptionBudget.ProtoReflect.Descriptor instead.
+func (*DisruptionBudget) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *DisruptionBudget) GetMaxUnavailable() int32 {
+	if x != nil && x.MaxUnavailable != nil {
+		return *x.MaxUnavailable
+	}
+	return 0
+}
+
+func (x *DisruptionBudget) GetMaxUnavailablePercent() int32 {
+	if x != nil && x.MaxUnavailablePercent != nil {
+		return *x.MaxUnavailablePercent
+	}
+	return 0
+}
+
 // GuardPolicy configures the fraction guard, which activates when too few instances of a request
 // group are healthy in a zone.
 type GuardPolicy struct {
@@ -5391,7 +5454,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5403,7 +5466,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5416,7 +5479,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5445,7 +5508,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5457,7 +5520,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5470,7 +5533,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5502,7 +5565,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5514,7 +5577,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5527,7 +5590,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5567,7 +5630,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5579,7 +5642,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5592,7 +5655,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -5615,7 +5678,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5627,7 +5690,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5640,7 +5703,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *FieldChange) GetField() string {
@@ -5684,7 +5747,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5696,7 +5759,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5709,7 +5772,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -6231,7 +6294,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"G\n" +
 	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xe3\x02\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xaf\x03\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6240,10 +6303,16 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12'\n" +
 	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
-	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12J\n" +
+	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +
+	"\x10DisruptionBudget\x12,\n" +
+	"\x0fmax_unavailable\x18\x01 \x01(\x05H\x00R\x0emaxUnavailable\x88\x01\x01\x12;\n" +
+	"\x17max_unavailable_percent\x18\x02 \x01(\x05H\x01R\x15maxUnavailablePercent\x88\x01\x01B\x12\n" +
+	"\x10_max_unavailableB\x1a\n" +
+	"\x18_max_unavailable_percent\"O\n" +
 	"\vGuardPolicy\x12\x1f\n" +
 	"\bfraction\x18\x01 \x01(\x01H\x00R\bfraction\x88\x01\x01\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04modeB\v\n" +
@@ -6323,7 +6392,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                     // 0: fairlead.v1.SyncState
 	(*ListInstancesRequest)(nil),       // 1: fairlead.v1.ListInstancesRequest
@@ -6395,42 +6464,43 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*SetPolicyRequest)(nil),           // 67: fairlead.v1.SetPolicyRequest
 	(*SetPolicyResponse)(nil),          // 68: fairlead.v1.SetPolicyResponse
 	(*ServicePolicy)(nil),              // 69: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),                // 70: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                 // 71: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),         // 72: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),        // 73: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                // 74: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),            // 75: fairlead.v1.EvidenceSummary
-	nil,                                // 76: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),              // 77: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),      // 78: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 79: google.protobuf.Duration
-	(*ViewSubscriber)(nil),             // 80: fairlead.v1.ViewSubscriber
-	(*Condition)(nil),                  // 81: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 82: fairlead.v1.PendingStop
+	(*DisruptionBudget)(nil),           // 70: fairlead.v1.DisruptionBudget
+	(*GuardPolicy)(nil),                // 71: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                 // 72: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),         // 73: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),        // 74: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                // 75: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),            // 76: fairlead.v1.EvidenceSummary
+	nil,                                // 77: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),              // 78: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),      // 79: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 80: google.protobuf.Duration
+	(*ViewSubscriber)(nil),             // 81: fairlead.v1.ViewSubscriber
+	(*Condition)(nil),                  // 82: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 83: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	5,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	4,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	77,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	78,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	3,   // 3: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
-	78,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	78,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	79,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	79,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	6,   // 6: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	79,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	80,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	5,   // 8: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	80,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	81,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	4,   // 10: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	9,   // 11: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	75,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	79,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	79,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	79,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	76,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	80,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	80,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	80,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
 	13,  // 16: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	12,  // 17: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	78,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	74,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	78,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	79,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	75,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	79,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
 	18,  // 21: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 22: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 23: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
@@ -6438,67 +6508,67 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	21,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
 	19,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
 	24,  // 27: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	79,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	79,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	78,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	79,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	79,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	81,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	79,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	80,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	80,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	79,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	80,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	80,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	82,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	80,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
 	33,  // 35: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
 	33,  // 36: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	78,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	79,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	79,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	79,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	80,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	80,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
 	35,  // 40: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
 	36,  // 41: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	81,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	82,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
 	34,  // 43: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	79,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	81,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	79,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	79,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	81,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	81,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	79,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	79,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	79,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	80,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	82,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	80,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	80,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	82,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	82,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	80,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	80,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	80,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
 	39,  // 53: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
 	40,  // 54: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	79,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	79,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	79,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	79,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	80,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	80,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	80,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	80,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
 	0,   // 59: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
 	43,  // 60: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	82,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	79,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	83,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	80,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
 	0,   // 63: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
 	46,  // 64: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
 	47,  // 65: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
 	40,  // 66: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	79,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	79,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	79,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	79,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	79,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	79,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	80,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	80,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	80,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	80,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	80,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	80,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
 	50,  // 73: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	78,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	79,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	79,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	80,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
 	13,  // 76: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
 	53,  // 77: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
 	54,  // 78: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	79,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	80,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
 	18,  // 80: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	79,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	78,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	78,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	79,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	79,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
 	57,  // 84: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
 	57,  // 85: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
 	58,  // 86: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	78,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	78,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	79,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	79,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
 	64,  // 89: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	63,  // 90: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
 	63,  // 91: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
@@ -6506,60 +6576,61 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	69,  // 93: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 94: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 95: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	70,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	71,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	76,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	4,   // 99: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	79,  // 100: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	79,  // 101: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	79,  // 102: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	1,   // 103: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	7,   // 104: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	10,  // 105: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	14,  // 106: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	16,  // 107: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	22,  // 108: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	48,  // 109: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	51,  // 110: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	55,  // 111: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	59,  // 112: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	61,  // 113: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	65,  // 114: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	67,  // 115: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	72,  // 116: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	37,  // 117: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	41,  // 118: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	44,  // 119: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	25,  // 120: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	27,  // 121: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	29,  // 122: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	31,  // 123: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	2,   // 124: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	8,   // 125: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	11,  // 126: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	15,  // 127: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	17,  // 128: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	23,  // 129: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	49,  // 130: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	52,  // 131: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	56,  // 132: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	60,  // 133: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	62,  // 134: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	66,  // 135: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	68,  // 136: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	73,  // 137: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	38,  // 138: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	42,  // 139: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	45,  // 140: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	26,  // 141: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	28,  // 142: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	30,  // 143: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	32,  // 144: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	124, // [124:145] is the sub-list for method output_type
-	103, // [103:124] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	71,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	72,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	77,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	70,  // 99: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	4,   // 100: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	80,  // 101: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	80,  // 102: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	80,  // 103: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	1,   // 104: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	7,   // 105: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	10,  // 106: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	14,  // 107: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	16,  // 108: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	22,  // 109: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	48,  // 110: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	51,  // 111: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	55,  // 112: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	59,  // 113: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	61,  // 114: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
+	65,  // 115: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	67,  // 116: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	73,  // 117: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	37,  // 118: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	41,  // 119: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	44,  // 120: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	25,  // 121: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	27,  // 122: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	29,  // 123: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	31,  // 124: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	2,   // 125: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	8,   // 126: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	11,  // 127: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	15,  // 128: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	17,  // 129: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	23,  // 130: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	49,  // 131: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	52,  // 132: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	56,  // 133: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	60,  // 134: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	62,  // 135: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
+	66,  // 136: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	68,  // 137: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	74,  // 138: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	38,  // 139: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	42,  // 140: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	45,  // 141: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	26,  // 142: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	28,  // 143: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	30,  // 144: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	32,  // 145: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	125, // [125:146] is the sub-list for method output_type
+	104, // [104:125] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6571,13 +6642,14 @@ func file_fairlead_v1_discovery_proto_init() {
 	file_fairlead_v1_discovery_proto_msgTypes[17].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[69].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[70].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   76,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1019,10 +1019,10 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved. A service that is
-	// ready has the reason ScaledToZero while it sleeps.
+	// InstancesOverridden, CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
+	// A service that is ready has the reason ScaledToZero while it sleeps.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	// The instances of all revisions that have traffic: the sum of the next four counts.
+	// The instances of all revisions that have traffic: the sum of the other counts.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`
 	Healthy int32 `protobuf:"varint,4,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	// Crash-looping or ineligible, even if the fraction guard keeps them in rotation.
@@ -1032,8 +1032,10 @@ type ServiceHealth struct {
 	// Not running, or not ready yet.
 	Pending          int32    `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
 	UnreachableHosts []string `protobuf:"bytes,8,rep,name=unreachable_hosts,json=unreachableHosts,proto3" json:"unreachable_hosts,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Taken out of rotation by an operator.
+	Overridden    int32 `protobuf:"varint,110,opt,name=overridden,proto3" json:"overridden,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceHealth) Reset() {
@@ -1120,6 +1122,13 @@ func (x *ServiceHealth) GetUnreachableHosts() []string {
 		return x.UnreachableHosts
 	}
 	return nil
+}
+
+func (x *ServiceHealth) GetOverridden() int32 {
+	if x != nil {
+		return x.Overridden
+	}
+	return 0
 }
 
 type ServiceSummary struct {
@@ -5850,7 +5859,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x0flast_successful\x18\x02 \x01(\v2\x14.fairlead.v1.ServiceR\x0elastSuccessful\"\x15\n" +
 	"\x13ListServicesRequest\"O\n" +
 	"\x14ListServicesResponse\x127\n" +
-	"\bservices\x18\x01 \x03(\v2\x1b.fairlead.v1.ServiceSummaryR\bservices\"\x9b\x02\n" +
+	"\bservices\x18\x01 \x03(\v2\x1b.fairlead.v1.ServiceSummaryR\bservices\"\xbb\x02\n" +
 	"\rServiceHealth\x12.\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x18.fairlead.v1.HealthStateR\x05state\x12\x1f\n" +
 	"\vreason_code\x18\x02 \x01(\tR\n" +
@@ -5860,7 +5869,10 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tunhealthy\x18\x05 \x01(\x05R\tunhealthy\x12 \n" +
 	"\vunreachable\x18\x06 \x01(\x05R\vunreachable\x12\x18\n" +
 	"\apending\x18\a \x01(\x05R\apending\x12+\n" +
-	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\xe5\x03\n" +
+	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\x12\x1e\n" +
+	"\n" +
+	"overridden\x18n \x01(\x05R\n" +
+	"overridden\"\xe5\x03\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +

@@ -67,8 +67,9 @@ func (c *cluster) clusterState() *service.ClusterState {
 	}
 	w.Ejected = func(service, instance string) bool {
 		v := c.verdicts.Lookup(service, instance)
-		return v.WasReady && !v.Ready
+		return v.WasReady && !v.Ready || v.Overridden
 	}
+	w.Overridden = func(service, instance string) bool { return c.verdicts.Lookup(service, instance).Overridden }
 	w.Unverified = func(service, instance string) bool {
 		v := c.verdicts.Lookup(service, instance)
 		return !v.Ready || v.NoEvidence

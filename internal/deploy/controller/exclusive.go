@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // handover replaces the instances of an exclusive service, whose old and new instances must never run
@@ -21,6 +25,7 @@ type handover struct {
 	publisher *publisher
 	stopper   *stopper
 	starter   *starter
+	store     store.Store
 }
 
 // checkConflicts fails if the named revision must run alone, but the traffic split in shares also
@@ -157,4 +162,23 @@ func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev servic
 	}
 	r.Stage(append(extraWrites, putRevision(rev))...)
 	return r.Checkpoint(ctx)
+}
+
+// requireNoOverrides fails if one of the slots is overridden. Otherwise it returns a precondition that
+// this is still so. Replacing exclusive instances interrupts the whole service, and so needs its whole
+// disruption budget. Other drains and restarts need none, because they start the replacement first.
+func (h *handover) requireNoOverrides(ctx context.Context, r *saga.Run, slots []service.Slot) (store.Check, error) {
+	record, version, _, err := records.Get[override.Record](ctx, h.store, override.Kind, h.op.service)
+	if err != nil {
+		return store.Check{}, err
+	}
+	active := record.Active(time.Now())
+	for _, slot := range slots {
+		if o, found := active[slot.ID]; found {
+			failure := newFailure(service.FailureOverridden, "the handover is exclusive and %s is overridden until %s; wait, or run `fairlead override remove %s/%[1]s`",
+				slot.ID, o.ExpiresAt.UTC().Format(time.RFC3339), h.op.service)
+			return store.Check{}, cmp.Or[error](r.Checkpoint(ctx), failure) // only a saved saga shows in status
+		}
+	}
+	return store.Check{Key: key(override.Kind, h.op.service), Version: version}, nil
 }

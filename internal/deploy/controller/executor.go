@@ -44,7 +44,7 @@ func (c *Controller) newExecutor(t *leaderTerm, serviceName string, work service
 	}
 	starter := &starter{op: op, leadership: t.leadership, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
 	handover := &handover{
-		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
+		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter, store: cfg.Store,
 	}
 	provisioner := &provisioner{op: op, readiness: readiness, starter: starter, handover: handover}
 	return &executor{

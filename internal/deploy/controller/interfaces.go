@@ -61,6 +61,9 @@ type Verdict struct {
 	WasReady bool
 	// NoEvidence is true if there is no health data for the instance. This does not clear Ready.
 	NoEvidence bool
+	// Overridden is true if an operator keeps the instance out of rotation. Ready is then false, but
+	// that says nothing about its health, so no operation waits for it or fails because of it.
+	Overridden bool
 	Reason     string // why the instance is not known to be ready
 }
 

@@ -77,7 +77,7 @@ func (rd *readiness) newHealthTracker(rev service.Revision, minRestartGen int32,
 	}
 	w.isHealthy = func(instance string) (bool, string) {
 		v := rd.verdicts.Lookup(rev.Service, instance)
-		return v.Ready || acceptWasReady && v.WasReady, v.Reason
+		return v.Ready || v.Overridden || acceptWasReady && v.WasReady, v.Reason
 	}
 	return w
 }

@@ -193,10 +193,14 @@ func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bo
 // stores the restart's number, restartGen, so that an interrupted restart can be finished later.
 func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], restartGen int32) error {
 	if rev.Value.RestartGeneration < restartGen {
+		noOverrides, err := rs.handover.requireNoOverrides(ctx, r, rev.Value.Slots)
+		if err != nil {
+			return err
+		}
 		catalog := rs.op.snapshot().Catalog
 		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots)
 		rev.Value.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
-		if err := rs.handover.beginReplacement(ctx, r, rev, putCatalog(catalog)); err != nil {
+		if err := rs.handover.beginReplacement(ctx, r, rev, putCatalog(catalog), noOverrides); err != nil {
 			return err
 		}
 	}

@@ -144,8 +144,8 @@ func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgr
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
 		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.cache.hostNames(), awaited),
 		Ready: func(i fleet.Instance) bool {
-			return i.State == fleet.InstanceLive && i.LiveFor >= r.minReady &&
-				r.verdicts.Lookup(i.Service, i.ID).Ready
+			v := r.verdicts.Lookup(i.Service, i.ID)
+			return i.State == fleet.InstanceLive && i.LiveFor >= r.minReady && (v.Ready || v.Overridden)
 		},
 	}
 }

@@ -65,7 +65,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
 			next.Value = placed.EvictDraining(count, w)
-			if err := sc.handover.beginReplacement(ctx, r, next); err != nil {
+			if err := sc.beginExclusiveDrain(ctx, r, next, w); err != nil {
 				return err
 			}
 		case !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving):
@@ -86,6 +86,19 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		"draining_hosts": strings.Join(slices.Sorted(maps.Keys(drains)), ", "),
 	})
 	return nil
+}
+
+// beginExclusiveDrain commits next, which has new slots in place of those on draining hosts. It fails
+// while an instance that stays is overridden, unless a host is shutting down and so cannot wait.
+func (sc *scaleSaga) beginExclusiveDrain(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], w *service.ClusterState) error {
+	if slices.ContainsFunc(next.Value.Leaving, func(s service.Slot) bool { return w.Hosts[s.Host].Leaving }) {
+		return sc.handover.beginReplacement(ctx, r, next)
+	}
+	noOverrides, err := sc.handover.requireNoOverrides(ctx, r, next.Value.Slots)
+	if err != nil {
+		return err
+	}
+	return sc.handover.beginReplacement(ctx, r, next, noOverrides)
 }
 
 // reportPlacementError makes a lack of host capacity visible to the operator who asked to scale, by

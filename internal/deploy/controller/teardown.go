@@ -11,7 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
 // removalTimeout limits the wait for hosts to remove exited instances, which is when they report
@@ -152,10 +154,12 @@ func (t *teardownSaga) pendingDeletes(keepSagaID string) []any {
 	return out
 }
 
-// removeTombstone deletes the service's tombstone and frees its host names. It does nothing if the
-// service has been deployed again in the meantime.
+// removeTombstone deletes the service's overrides and tombstone, and frees its host names. It keeps
+// the last two if the service has been deployed again in the meantime.
 func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
+	// A later service with this name reuses the slot names, and must not inherit their overrides.
+	r.Stage(store.Write{Key: key(override.Kind, t.op.service), Delete: true, Unconditional: true})
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {
 		r.SetText("keeping generation %d, which was deployed during the deletion", s.Desired.Value.Generation)
 		return nil

@@ -33,9 +33,10 @@ func (inst *Instance) endpointWithWeight(weight int) view.Endpoint {
 	return e
 }
 
-// countsForGuard reports whether the fraction guard includes the instance in its total.
+// countsForGuard reports whether the fraction guard includes the instance in its total. An
+// overridden instance is not counted, so it neither trips the guard nor is restored by it.
 func (inst *Instance) countsForGuard() bool {
-	return inst.EverReady && !inst.Terminating && !inst.Removed
+	return inst.EverReady && !inst.Terminating && !inst.Removed && !inst.Overridden
 }
 
 // Result is a service's newly built view, with the health problems found while building it.

@@ -275,6 +275,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 	selfReports, findings, declared := t.describeSelfReports(name), t.signalWarnings(name), t.settings.baseContract(name).Profile
 	for i := range all {
 		all[i].Explanation.Signals = t.appendProberInfo(all[i].ID, name, all[i].Explanation.Signals)
+		all[i].Explanation.Reason = t.overrides.explain(all[i].Instance, all[i].Rule, all[i].Explanation.Reason)
 	}
 	t.mu.Unlock()
 	out := make([]InstanceStatus, len(all))
@@ -353,7 +354,10 @@ type Readiness struct {
 	EverReady bool
 	// HealthUnknown is true if there is no recent evidence.
 	HealthUnknown bool
-	Reason        string // set unless Ready
+	// Overridden is true if an operator keeps the instance out of rotation, so that it has no verdict
+	// on its health.
+	Overridden bool
+	Reason     string // set unless Ready
 }
 
 // Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
@@ -376,7 +380,7 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 	case s.Verdict.InRotation() && s.Rule != eligibility.Starting:
 		return Readiness{Ready: true, EverReady: s.EverReady, HealthUnknown: s.Verdict == view.Unknown}
 	}
-	return Readiness{EverReady: s.EverReady, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
+	return Readiness{EverReady: s.EverReady, Overridden: s.Rule == eligibility.OperatorEjected, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or

@@ -29,6 +29,7 @@ func (ls *leaderState) updateInstance(x registry.Instance) {
 		ls.services[x.Service].source = x.Source
 	}
 	ls.eval.SetInstance(x, nil)
+	ls.applyOverride(x)
 	ls.trackInstance(x)
 	ls.records.StageInstance(x)
 }

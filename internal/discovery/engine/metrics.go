@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -133,6 +135,7 @@ func newStateCollector(e *Engine) prometheus.Collector {
 	shortenedDesc := c.Desc("evidence_retention_shortened", "1 if the size limit has deleted health data that is within the retention period.")
 	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
 	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
+	overridesDesc := c.Desc("overrides", "Operators' overrides by state: active, or pending approval.", "service", "state")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		sources, differences, _ := e.diffSources(true)
 		type scope struct{ source, name string }
@@ -168,6 +171,11 @@ func newStateCollector(e *Engine) prometheus.Collector {
 			}
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
+		}
+		for name, s := range t.overrides.services {
+			pending := slices.DeleteFunc(s.record.Current(e.cfg.Now()), func(o override.Override) bool { return !o.Pending })
+			out.Gauge(overridesDesc, float64(len(s.active)), name, "active")
+			out.Gauge(overridesDesc, float64(len(pending)), name, "pending")
 		}
 		out.Counter(unconfirmedDesc, t.inventory.DeferredRemovals())
 	})

@@ -63,6 +63,7 @@ type leaderState struct {
 	guards     *fractionGuardTracker
 	alerts     *alertSet
 	settings   settings
+	overrides  overrideSet
 	services   serviceMap
 	gateways   routing.GatewayListeners // as last published in views
 	latency    ejectionLatencyTracker
@@ -161,7 +162,7 @@ type storedState struct {
 }
 
 // load reads the instances, verdicts and probers that earlier leaders stored. It also reloads health
-// contracts and policies. ok is false if the store fails.
+// contracts, policies and overrides. ok is false if the store fails.
 func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
@@ -173,7 +174,7 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 	}
 	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
 	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance])
-	return stored, ls.reloadSettings(ctx)
+	return stored, ls.reloadSettings(ctx) && ls.reloadOverrides(ctx)
 }
 
 // rebuild restores the evaluator and the registry. It returns false if the store fails.
@@ -226,6 +227,10 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	}
 	for name := range ls.services { // apply anything that became due during lost ticks
 		ls.applySettings(name)
+	}
+	ls.applyOverrides()
+	for _, row := range rows { // end the overrides that only the stored verdicts still have
+		ls.applyOverride(row)
 	}
 	ls.log.Info("loaded registered instances and their health history", "instances", len(rows))
 	return true

@@ -15,11 +15,14 @@ const cleanupInterval = 60 // ticks between cleanups of deleted services and old
 // tick runs the once-per-second discovery cycle.
 func (ls *leaderState) tick(ctx context.Context) {
 	start := time.Now()
-	// 1. Load settings and routes.
+	// 1. Load settings, overrides and routes.
 	ls.reloadSettings(ctx)
+	ls.reloadOverrides(ctx)
+	ls.sweepOverrides(ctx)
 	ls.inventory.Refresh(true)
 	ls.mu.Lock()
 	ls.syncRoutes()
+	ls.applyOverrides()
 	// 2. Update the instances and collect this tick's evidence.
 	ls.inventory.Tick()
 	ls.routeExternalServices()
@@ -87,16 +90,21 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 	}
 	ls.latency.recordEjection(x.Service, x.NumericID, x.Change, time.Now())
 	r := history.NewRecord(x, row, at)
+	r.Reason = ls.overrides.explain(row, r.Rule, r.Reason)
 	ls.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
 	return []history.Record{r}
 }
 
 // flushUrgent publishes the changes that cannot wait for the next tick: exited instances, refused
-// connections and new routes.
+// connections, overrides and new routes.
 func (ls *leaderState) flushUrgent(ctx context.Context) {
+	if ls.overrides.stale.Load() {
+		ls.reloadOverrides(ctx)
+	}
 	ls.inventory.Refresh(false)
 	ls.mu.Lock()
 	ls.syncRoutes()
+	ls.applyOverrides()
 	ls.inventory.ApplyOrchestratorListings()
 	ejected := append(ls.evaluateExited(), ls.evaluateRefused()...)
 	ls.mu.Unlock()

@@ -149,7 +149,7 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	if x == nil {
 		x = &instance{service: s, state: eligibility.State{RegisteredAt: e.now + 1, Ready: inst.EverReady}}
 		if savedState != nil {
-			x.state = *savedState
+			x.state, x.overridden = *savedState, savedState.Rule == eligibility.OperatorEjected
 		}
 		e.instances.Set(inst.NumericID, x)
 		s.instances, s.needsRebuild = append(s.instances, x), true
@@ -254,9 +254,12 @@ func (e *Evaluator) ServiceOf(numericID uint32) (string, bool) {
 }
 
 // SetOperatorEjected sets or clears an operator's override that keeps an instance out of rotation.
+// The next view withdraws the instance, and its verdict follows in the next tick.
 func (e *Evaluator) SetOperatorEjected(numericID uint32, ejected bool) {
 	if x := e.instances.Get(numericID); x != nil && x.overridden != ejected {
 		x.overridden = ejected
+		x.service.invalidate(x)
+		e.dirty[x.service.name] = true
 		e.schedule(numericID, x, e.now+1)
 	}
 }

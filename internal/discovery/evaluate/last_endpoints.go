@@ -13,14 +13,14 @@ import (
 // readiness check, which can pass before ours. Its stop hooks wait while the view lists an instance.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
 	isReplacement := func(x *instance) bool {
-		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady
+		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
 	}
 	if s.published == nil || r.View.InRotation() > 0 || !slices.ContainsFunc(s.instances, isReplacement) {
 		return
 	}
 	var kept []view.Endpoint
 	for _, x := range s.instances {
-		if e, _ := s.published.Endpoint(x.record.ID); e.InRotation() && x.record.Terminating && !x.record.Gone {
+		if e, _ := s.published.Endpoint(x.record.ID); e.InRotation() && x.record.Terminating && !x.record.Gone && !x.overridden {
 			kept = append(kept, e)
 		}
 	}

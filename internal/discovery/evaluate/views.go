@@ -268,15 +268,20 @@ func (s *service) refreshViewInputs() (changed []int32) {
 
 // viewInput returns an instance's endpoint and health, in the form from which views are built.
 func (s *service) viewInput(x *instance) assemble.Instance {
-	return assemble.Instance{
+	in := assemble.Instance{
 		Endpoint: view.Endpoint{
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
 			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self,
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
-		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone, Overridden: x.overridden,
+		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone,
 	}
+	// The verdict lags an override by one tick. It must not look like a health failure when one ends.
+	if x.overridden || x.state.Rule == eligibility.OperatorEjected {
+		in.Overridden, in.Verdict = true, view.Ineligible
+	}
+	return in
 }
 
 var viewVerdicts = [...]view.Verdict{

@@ -1,5 +1,5 @@
 // Package policy defines a service's discovery policy: its owner, labels, protocol, zone preference,
-// minimum healthy fraction, slow start and allowed callers.
+// minimum healthy fraction, slow start, allowed callers and disruption budget.
 package policy
 
 import (
@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -35,6 +36,8 @@ type Policy struct {
 	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns. An empty list
 	// allows all callers.
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
+	// DisruptionBudget limits how many instances may be unavailable after an override.
+	DisruptionBudget override.Budget `json:"disruptionBudget,omitzero"`
 }
 
 // FractionGuard configures what happens when too few of a service's instances are healthy.
@@ -105,7 +108,7 @@ func (p Policy) Validate() error {
 		}
 	}
 	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, naming.CheckLabels(p.Labels))
+	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate())
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)

@@ -10,6 +10,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Source names the system that reports an instance.
@@ -50,6 +51,16 @@ type Instance struct {
 	Gone bool `json:"gone,omitempty"`
 	// MissedListings counts the consecutive instance lists from its source that omitted the instance.
 	MissedListings int `json:"missing,omitempty"`
+}
+
+// StableName identifies the instance within its service by something that a restart does not change:
+// its slot, its orchestrator's name for it, or its address.
+func (x Instance) StableName() string {
+	if x.Source == Orchestrator && x.Name != "" {
+		source, _, _ := strings.Cut(x.Scope, "/")
+		return source + "/" + x.Name
+	}
+	return cmp.Or(x.Slot, x.Address)
 }
 
 // Registry holds all instances, indexed so that a query's cost depends on the size of its result.

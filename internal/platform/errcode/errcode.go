@@ -50,7 +50,9 @@ type Error struct {
 	Message string
 	Hint    string // suggested next step; may be empty
 	Reason  string // optional machine-readable cause, such as ReasonRevoked
-	cause   error  // not sent over the wire
+	// Details holds the names and numbers behind Reason. It may be nil.
+	Details map[string]string
+	cause   error // not sent over the wire
 }
 
 // New returns an Error whose message is formatted as by fmt.Errorf. hint may be empty.
@@ -97,7 +99,7 @@ func HintOf(err error) string {
 // asError converts err to an Error, preserving its full message.
 func asError(err error) *Error {
 	if coded, ok := errors.AsType[*Error](err); ok {
-		return &Error{Code: coded.Code, Message: err.Error(), Hint: coded.Hint, Reason: coded.Reason, cause: err}
+		return &Error{Code: coded.Code, Message: err.Error(), Hint: coded.Hint, Reason: coded.Reason, Details: coded.Details, cause: err}
 	}
 	if code, ok := errors.AsType[Code](err); ok {
 		return &Error{Code: code, Message: err.Error(), cause: err}
@@ -116,3 +118,11 @@ const ReasonRevoked = "IdentityRevoked"
 
 // HasReason reports whether a local or remote error has the given Reason.
 func HasReason(err error, reason string) bool { return err != nil && asError(err).Reason == reason }
+
+// ReasonOf returns the Reason of a local or remote error, if any.
+func ReasonOf(err error) string {
+	if err == nil {
+		return ""
+	}
+	return asError(err).Reason
+}

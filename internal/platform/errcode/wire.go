@@ -59,7 +59,9 @@ func FromGRPC(err error) error { return FromConnect(err) }
 
 func (e *Error) toErrorInfo() *errdetails.ErrorInfo {
 	info := &errdetails.ErrorInfo{Reason: string(e.Code), Domain: detailDomain}
-	info.Metadata = map[string]string{detailHint: e.Hint, detailReason: e.Reason}
+	info.Metadata = map[string]string{}
+	maps.Copy(info.Metadata, e.Details)
+	info.Metadata[detailHint], info.Metadata[detailReason] = e.Hint, e.Reason
 	maps.DeleteFunc(info.Metadata, func(_, v string) bool { return v == "" })
 	return info
 }
@@ -149,14 +151,16 @@ func fromWire(err error) *Error {
 	return out
 }
 
-// readDetail copies the code, hint and reason from an RPC error detail, if it is Fairlead's.
+// readDetail copies the code, hint, reason and details from an RPC error detail, if it is Fairlead's.
 func (e *Error) readDetail(v any) {
 	info, ok := v.(*errdetails.ErrorInfo)
 	if !ok || info.GetDomain() != detailDomain || !Code(info.GetReason()).Known() {
 		return
 	}
 	e.Code, e.Hint = Code(info.GetReason()), info.GetMetadata()[detailHint]
-	e.Reason = info.GetMetadata()[detailReason]
+	e.Reason, e.Details = info.GetMetadata()[detailReason], maps.Clone(info.GetMetadata())
+	delete(e.Details, detailHint)
+	delete(e.Details, detailReason)
 }
 
 // withContextError makes err match context.Canceled or context.DeadlineExceeded if the RPC status c

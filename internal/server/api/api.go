@@ -38,6 +38,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -125,6 +126,8 @@ func authenticatedName(ctx context.Context) string { return identity.PeerFromCon
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
+	// OverridesChanged applies the stored overrides without waiting for the next tick.
+	OverridesChanged()
 	// SignalMismatches compares the health signals that a service declares with those received.
 	SignalMismatches(service string) []engine.SignalMismatch
 	// Traffic returns the recent traffic of a service's revisions.
@@ -180,6 +183,7 @@ type API struct {
 	Resolver    *ResolveAPI
 	Attestation *attestation.Service
 	Workloads   *WorkloadAPI
+	Overrides   *overrides.Manager
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -230,10 +234,11 @@ func New(c Config) *API {
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, access: access, sinks: c.Sinks,
+		views: c.Views, health: health, access: access, sinks: c.Sinks, overrides: a.Overrides,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -272,6 +277,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
+	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))

@@ -70,6 +70,8 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 
 func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 	switch {
+	case s.Rule == eligibility.OperatorEjected:
+		return service.InstanceOverridden
 	case s.Verdict == view.Ineligible:
 		return service.InstanceUnhealthy
 	case s.Rule == eligibility.Starting:
@@ -98,7 +100,7 @@ func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 	state, reason := h.State()
 	return &fairleadv1.ServiceHealth{
 		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),
-		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending),
+		Healthy: int32(h.Healthy), Unhealthy: int32(h.Unhealthy), Pending: int32(h.Pending), Overridden: int32(h.Overridden),
 		Unreachable: int32(h.Unreachable), UnreachableHosts: h.UnreachableHosts,
 	}
 }

@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
@@ -49,6 +50,7 @@ type serviceAPI struct {
 	health    *healthReader
 	access    *accessReader
 	sinks     *sinks.Manager
+	overrides *overrides.Manager
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.

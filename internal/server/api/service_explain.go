@@ -40,7 +40,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		Verdicts:      a.health.verdicts(name),
 		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
-		OtherAlerts: slices.Concat(healthAlerts(health), a.healthFindings(name, w.ByService[name]),
+		OtherAlerts: slices.Concat(healthAlerts(health), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
@@ -67,7 +67,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	health := a.health.registeredHealth(name)
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
 	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
-		a.healthFindings(name, nil), a.clientAlerts(ctx, name))
+		a.overrides.Conditions(ctx, name), a.healthFindings(name, nil), a.clientAlerts(ctx, name))
 	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}

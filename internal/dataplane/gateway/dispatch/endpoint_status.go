@@ -18,6 +18,8 @@ type EndpointStatus struct {
 	RemoteZone bool
 	// Excluded is set if the service's policy forbids using this ejected instance as a last resort.
 	Excluded bool
+	// Overridden is set if an operator took the instance out of rotation. It is never used.
+	Overridden bool
 }
 
 // priority returns the instance's load-balancing tier. Lower tiers receive requests first.
@@ -50,6 +52,7 @@ func EndpointStatuses(s *view.Service, group, gatewayZone string) map[string]End
 		out[e.ID] = EndpointStatus{
 			Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && s.HealthIgnored(group, e.Zone),
 			RemoteZone: prefer && e.Zone != gatewayZone, Excluded: !e.InRotation() && s.GuardFloor == view.NoFloor,
+			Overridden: e.RemovalReason == view.RemovedByOverride,
 		}
 	}
 	return out
@@ -110,11 +113,32 @@ func (q *Queue) expectsHealthyInstance() bool {
 	return false
 }
 
+// updateOverriddenSlots records the slots whose instance is overridden. A host can offer a restarted
+// instance before the view lists it, so a slot stays overridden until the view shows otherwise.
+func (q *Queue) updateOverriddenSlots(instances []*Instance) {
+	for _, inst := range instances {
+		if s, listed := q.statuses[inst.ID]; listed && !s.Overridden {
+			delete(q.overriddenSlots, inst.Slot)
+		}
+	}
+	for _, inst := range instances {
+		if q.statuses[inst.ID].Overridden && inst.Slot != "" {
+			q.overriddenSlots[inst.Slot] = true
+		}
+	}
+	for slot := range q.overriddenSlots {
+		if q.rules != nil && q.rules.isSlotRevoked(slot) {
+			delete(q.overriddenSlots, slot)
+		}
+	}
+}
+
 // updateSelectable recomputes which instances may receive requests: the live ones that the route
 // allows. Unhealthy (ejected) instances are included only if there is no alternative.
 func (q *Queue) updateSelectable() {
 	q.selectable, q.freeCredits, q.uneven = q.selectable[:0], 0, false
 	all := q.Instances()
+	q.updateOverriddenSlots(all)
 	healthy, credits := 0, 0
 	for _, inst := range all {
 		inst.selectable = inst.state == Live && q.rules != nil && q.rules.allows(inst) &&
@@ -122,7 +146,9 @@ func (q *Queue) updateSelectable() {
 		inst.weight, inst.priority = view.FullWeight, 0
 		if s, known := q.statuses[inst.ID]; known {
 			inst.weight, inst.priority = s.Weight, s.priority()
-			inst.selectable = inst.selectable && !s.Excluded
+			inst.selectable = inst.selectable && !s.Excluded && !s.Overridden
+		} else if q.overriddenSlots[inst.Slot] {
+			inst.selectable = false
 		}
 		if r := q.histories[inst.ID]; r != nil && r.ejected {
 			inst.weight = 0

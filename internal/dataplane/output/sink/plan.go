@@ -75,7 +75,7 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 			Reason: ScaledToZero, Message: "the service is scaled to zero, and requests through a sink cannot wake it",
 			Remedy: "keep at least one instance running, or send the requests to a gateway",
 		}}
-	case v.Empty, len(v.Endpoints) > 0 && !slices.ContainsFunc(v.Endpoints, notOverridden):
+	case v.Empty, v.InRotation() == 0 && slices.ContainsFunc(v.Endpoints, isOverridden): // keeping the entries would undo the override
 		return weights{}, nil
 	}
 	targets := slices.DeleteFunc(balance.Targets(v, "", ""), func(t balance.Target) bool { return t.Standby || t.IsActivator() })
@@ -121,7 +121,7 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 	return want, problems
 }
 
-func notOverridden(e view.Endpoint) bool { return e.RemovalReason != view.RemovedByOverride }
+func isOverridden(e view.Endpoint) bool { return e.RemovalReason == view.RemovedByOverride }
 
 // ejectedAddresses returns the entries' addresses of the endpoints that v lists but takes out of rotation.
 func ejectedAddresses(v *view.Service, t Traits) map[netip.AddrPort]bool {

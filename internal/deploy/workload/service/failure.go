@@ -19,8 +19,9 @@ const (
 // Platform failures, including [saga.CodePlatformError], are retried with the same revision.
 const (
 	FailureHostUnreachable saga.Code = "HostUnreachable"
-	FailureHostError       saga.Code = "HostError"       // for example, a full disk or no free port
-	FailureTrafficConflict saga.Code = "TrafficConflict" // traffic targets revisions that cannot run together
+	FailureHostError       saga.Code = "HostError"          // for example, a full disk or no free port
+	FailureOverridden      saga.Code = "InstanceOverridden" // an exclusive drain or restart waits for an override to end
+	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets revisions that cannot run together
 )
 
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.

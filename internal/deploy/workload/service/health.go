@@ -28,6 +28,7 @@ const (
 	ReasonHostRevoked         HealthReason = "HostRevoked"
 	ReasonCrashLoop           HealthReason = "CrashLoop"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
+	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
 )
@@ -36,16 +37,17 @@ const (
 type InstanceHealth int
 
 const (
-	InstancePending   InstanceHealth = iota // not running, or not ready yet
-	InstanceCrashing                        // in a crash loop
-	InstanceUnhealthy                       // failing its health checks
+	InstancePending    InstanceHealth = iota // not running, or not ready yet
+	InstanceCrashing                         // in a crash loop
+	InstanceUnhealthy                        // failing its health checks
+	InstanceOverridden                       // taken out of rotation by an operator
 	InstanceHealthy
 )
 
 // Health summarizes a service's instances for status output. Each desired instance is in exactly one
-// of the four counts.
+// of the five counts.
 type Health struct {
-	Healthy, Unhealthy, Unreachable, Pending int
+	Healthy, Unhealthy, Overridden, Unreachable, Pending int
 	// Dormant counts the slots that wait for a request. They are not desired instances.
 	Dormant int
 	// UnreachableHosts are the hosts of the unreachable instances, sorted.
@@ -75,13 +77,17 @@ func (h *Health) Add(i InstanceHealth) {
 	case InstanceUnhealthy, InstanceCrashing:
 		h.Unhealthy++
 		h.CrashLoop = h.CrashLoop || i == InstanceCrashing
+	case InstanceOverridden:
+		h.Overridden++
 	default:
 		h.Pending++
 	}
 }
 
 // Desired returns the number of instances that should be serving.
-func (h *Health) Desired() int { return h.Healthy + h.Unhealthy + h.Unreachable + h.Pending }
+func (h *Health) Desired() int {
+	return h.Healthy + h.Unhealthy + h.Overridden + h.Unreachable + h.Pending
+}
 
 // State derives the state and its reason from the counts.
 func (h *Health) State() (HealthState, HealthReason) {
@@ -109,6 +115,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonInstancesUnhealthy
 	case h.Pending > 0:
 		return impaired, ReasonInstancesNotRunning
+	case h.Overridden > 0:
+		return impaired, ReasonInstancesOverridden
 	case h.Stopped:
 		return HealthReady, ReasonNoInstances
 	case h.Healthy == 0 && h.Dormant > 0:

@@ -9,7 +9,7 @@ import (
 )
 
 // slotEjected reports whether the slot has running processes and all of them were taken out of
-// rotation as unhealthy.
+// rotation, as unhealthy or by an override.
 func (r Revision) slotEjected(s Slot, cs *ClusterState) bool {
 	if cs == nil || cs.Ejected == nil {
 		return false
@@ -80,10 +80,10 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		for _, i := range h.Instances {
 			switch {
 			case i.State != fleet.InstanceLive || i.Address == "": // without an address, it has no verdict
-			case cs.Ejected(i.Service, i.ID):
-				ejected[h.Name] = append(ejected[h.Name], i.Service)
-			default:
+			case !cs.Ejected(i.Service, i.ID):
 				healthyServices[i.Service], healthyHosts[h.Name] = true, true
+			case cs.Overridden == nil || !cs.Overridden(i.Service, i.ID):
+				ejected[h.Name] = append(ejected[h.Name], i.Service)
 			}
 		}
 	}

@@ -99,8 +99,11 @@ type ClusterState struct {
 	ExitsToRecord func(slotKey string, totalExits int) int
 	// StrayDuration returns how long the process with this [SlotKey] has been seen running unassigned.
 	StrayDuration func(slotKey string) time.Duration
-	// Ejected reports whether a once-ready instance now fails its health checks. It may be nil.
+	// Ejected reports whether a once-ready instance now fails its health checks, or an instance is
+	// overridden. It may be nil.
 	Ejected func(service, instance string) bool
+	// Overridden reports whether an operator keeps an instance out of rotation. It may be nil.
+	Overridden func(service, instance string) bool
 	// Unverified reports whether an instance is not ready, or nothing is reporting on its health. It
 	// may be nil.
 	Unverified func(service, instance string) bool

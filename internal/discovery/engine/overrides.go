@@ -1,0 +1,151 @@
+package engine
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// overrideSet is the leader's copy of the stored overrides. Only the tick loop changes its maps, with
+// the leader's lock held.
+type overrideSet struct {
+	services map[string]serviceOverrides
+	sequence uint64      // store sequence at which the records were read
+	stale    atomic.Bool // a record has changed, although the leader's cache may not show it yet
+	sweeping atomic.Bool // expired overrides are being deleted
+}
+
+type serviceOverrides struct {
+	record  override.Record
+	version uint64
+	active  map[string]override.Override // by target, as last passed to the evaluator
+}
+
+// lookup returns the override that applies to an instance.
+func (s *overrideSet) lookup(x registry.Instance) (o override.Override, found bool) {
+	if active := s.services[x.Service].active; len(active) > 0 {
+		o, found = active[x.StableName()]
+	}
+	return o, found
+}
+
+// explain returns the reason for an instance's verdict, with the details of the override behind it.
+func (s *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reason string) string {
+	if o, found := s.lookup(x); found && rule == eligibility.OperatorEjected {
+		return o.Describe(x.Service).Message
+	}
+	return reason
+}
+
+// OverridesChanged makes the leader read the stored overrides and publish their effect without
+// waiting for the next tick.
+func (e *Engine) OverridesChanged() {
+	if t := e.currentLeaderState(); t != nil {
+		t.overrides.stale.Store(true)
+		t.requestFlush()
+	}
+}
+
+// reloadOverrides reads the overrides if they have changed. It returns false if the store fails. Only
+// the tick loop may call it.
+func (ls *leaderState) reloadOverrides(ctx context.Context) bool {
+	set, at := &ls.overrides, ls.leader.LastChange(override.Kind)
+	if !set.stale.Swap(false) && at == set.sequence && at != 0 {
+		return true
+	}
+	docs, _, err := ls.engine.cfg.Store.List(ctx, store.Query{Kind: override.Kind})
+	if err != nil {
+		ls.log.Warn("cannot read overrides; keeping the current ones", "error", err)
+		set.stale.Store(true)
+		return false
+	}
+	services := map[string]serviceOverrides{}
+	for name, old := range set.services {
+		services[name] = serviceOverrides{active: old.active} // applyOverrides ends those of deleted records
+	}
+	for _, d := range docs {
+		s := serviceOverrides{version: d.Version, active: set.services[d.Name].active}
+		if err := json.Unmarshal(d.Body, &s.record); err != nil {
+			ls.log.Warn("cannot read a service's overrides; keeping the current ones", "service", d.Name, "error", err)
+			s = set.services[d.Name]
+		}
+		services[d.Name] = s
+	}
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	set.services, set.sequence = services, at
+	return true
+}
+
+// applyOverrides passes the overrides that have started or ended to the evaluator.
+func (ls *leaderState) applyOverrides() {
+	now := ls.engine.cfg.Now()
+	for name, s := range ls.overrides.services {
+		if active := s.record.Active(now); !maps.Equal(active, s.active) {
+			s.active = active
+			ls.overrides.services[name] = s
+			for _, x := range ls.reg.ByService(name) {
+				ls.applyOverride(x)
+			}
+		}
+		if s.version == 0 {
+			delete(ls.overrides.services, name)
+		}
+	}
+}
+
+func (ls *leaderState) applyOverride(x registry.Instance) {
+	_, overridden := ls.overrides.lookup(x)
+	ls.eval.SetOperatorEjected(x.NumericID, overridden)
+}
+
+// sweepOverrides deletes expired overrides from the store in the background, and records their end as
+// events. Overrides end on time even if this fails. Only the tick loop may call it.
+func (ls *leaderState) sweepOverrides(ctx context.Context) {
+	now := ls.engine.cfg.Now().UTC()
+	var commits [][]store.Write
+	for name, s := range ls.overrides.services {
+		rest, ended, changed := s.record.WithoutExpired(now)
+		if !changed {
+			continue
+		}
+		writes := []store.Write{{Key: store.Key{Kind: override.Kind, Name: name}, Expect: s.version, Delete: rest.Empty(), Body: mustMarshalJSON(rest)}}
+		if ls.leader.IsActive(name) {
+			for _, o := range ended {
+				writes = append(writes, expiryEventWrite(name, o, now))
+			}
+		}
+		commits = append(commits, writes)
+	}
+	if len(commits) == 0 || ls.overrides.sweeping.Swap(true) {
+		return
+	}
+	ls.tasks.Go(func() {
+		defer ls.overrides.sweeping.Store(false)
+		for _, writes := range commits {
+			if err := ls.leader.Commit(ctx, writes); err != nil {
+				ls.log.Debug("cannot delete expired overrides; retrying", "service", writes[0].Name, "error", err)
+			}
+		}
+	})
+}
+
+func expiryEventWrite(service string, o override.Override, now time.Time) store.Write {
+	text := "The override of {target} expired at {expires_at}."
+	if o.Pending {
+		text = "The request to override {target} expired at {expires_at} without approval."
+	}
+	e := event.Event{Service: service, At: now, Kind: override.EventKind}.WithAlert(alert.New(override.ReasonExpired, text, o.Target, o.ExpiresAt))
+	return store.Write{Key: store.Key{Kind: event.KindEvent, Name: service + "." + ulid.Make().String()}, Body: mustMarshalJSON(e)}
+}

@@ -1,0 +1,134 @@
+// Package override defines overrides, with which operators take instances out of rotation, and the
+// disruption budget that limits them. It has no clock, I/O or goroutines.
+package override
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// Kind is the store kind of a [Record], which is named after its service.
+const Kind = "overrides"
+
+// Limits on overrides.
+const (
+	MinDuration    = time.Second
+	MaxDuration    = 24 * time.Hour
+	MaxReasonBytes = 500
+	MaxPerService  = 1000
+	// ApprovalTimeout is how long a request to exceed the budget waits for approval.
+	ApprovalTimeout = 15 * time.Minute
+	// An actor may store RateLimit overrides and requests per service in any RateWindow.
+	RateLimit  = 10
+	RateWindow = 10 * time.Minute
+)
+
+// Reasons of the events that record an override's life cycle.
+const (
+	ReasonAdded     alert.Reason = "OverrideAdded"
+	ReasonRequested alert.Reason = "OverrideRequested"
+	ReasonApproved  alert.Reason = "OverrideApproved"
+	ReasonRemoved   alert.Reason = "OverrideRemoved"
+	ReasonExpired   alert.Reason = "OverrideExpired"
+)
+
+// EventKind is the kind of those events, and of the matching entries in the health history.
+const EventKind = "override"
+
+// Override keeps an instance out of rotation until a stored time.
+type Override struct {
+	ID       string `json:"id"`
+	Instance string `json:"instance"` // the instance's ID at the time of the request
+	// Target is a name for the instance that survives its restarts, such as its slot.
+	Target      string        `json:"target"`
+	Reason      string        `json:"reason"`
+	Duration    time.Duration `json:"duration"`
+	RequestedBy string        `json:"requestedBy"`
+	RequestedAt time.Time     `json:"requestedAt"`
+	ApprovedBy  string        `json:"approvedBy,omitempty"`
+	// Pending is true while the override awaits approval. It then has no effect.
+	Pending bool `json:"pending,omitempty"`
+	// ExpiresAt is when the override ends or, if it is pending, when the request expires.
+	ExpiresAt time.Time `json:"expiresAt"`
+}
+
+// Expired reports whether the override or request has ended.
+func (o Override) Expired(now time.Time) bool { return !now.Before(o.ExpiresAt) }
+
+// Active reports whether the override keeps its target out of rotation.
+func (o Override) Active(now time.Time) bool { return !o.Pending && !o.Expired(now) }
+
+// Describe returns the override's current effect, for status output.
+func (o Override) Describe(service string) alert.Alert {
+	if o.Pending {
+		return alert.New("OverridePending", "{requested_by} asked to take {target} out of rotation for {duration} ({cause}), which exceeds the "+
+			"disruption budget. Another user can run `fairlead override approve {service}/{override}` until {expires_at}.",
+			o.RequestedBy, o.Target, o.Duration, o.Reason, service, o.ID, o.ExpiresAt)
+	}
+	return alert.New("InstanceOverridden", "{requested_by} took {target} out of rotation until {expires_at} ({cause})",
+		o.RequestedBy, o.Target, o.ExpiresAt, o.Reason).AppendIf(o.ApprovedBy != "", ", approved by {approved_by}", o.ApprovedBy).Append(".")
+}
+
+// Record holds all overrides of one service. Because it is one document, a version check on it
+// serializes the changes that use the service's budget.
+type Record struct {
+	Service string `json:"service"`
+	// Overrides may include expired entries, until the leader has recorded their end.
+	Overrides []Override `json:"overrides,omitempty"`
+	// Requests has one entry per recently stored override, oldest first, even if it has ended.
+	Requests []Request `json:"requests,omitempty"`
+}
+
+// Request counts towards an actor's rate limit.
+type Request struct {
+	Actor string    `json:"actor"`
+	At    time.Time `json:"at"`
+}
+
+func (q Request) expired(now time.Time) bool { return now.Sub(q.At) >= RateWindow }
+
+// Current returns the active overrides and the requests that can still be approved.
+func (r Record) Current(now time.Time) []Override {
+	return slices.DeleteFunc(slices.Clone(r.Overrides), func(o Override) bool { return o.Expired(now) })
+}
+
+// Active returns the overrides that are in effect, by target.
+func (r Record) Active(now time.Time) map[string]Override {
+	out := map[string]Override{}
+	for _, o := range r.Overrides {
+		if o.Active(now) {
+			out[o.Target] = o
+		}
+	}
+	return out
+}
+
+// RateLimitDelay returns how long the actor must wait before the next override, or zero.
+func (r Record) RateLimitDelay(actor string, now time.Time) time.Duration {
+	recent := slices.DeleteFunc(slices.Clone(r.Requests), func(q Request) bool { return q.Actor != actor || q.expired(now) })
+	if len(recent) < RateLimit {
+		return 0
+	}
+	return recent[len(recent)-RateLimit].At.Add(RateWindow).Sub(now)
+}
+
+// Put adds o in place of the target's other entries. A pending request does not replace an override.
+func (r *Record) Put(o Override) {
+	r.Overrides = append(slices.DeleteFunc(r.Overrides, func(old Override) bool {
+		return old.Target == o.Target && (old.Pending || !o.Pending)
+	}), o)
+}
+
+// WithoutExpired returns r without the entries that no longer have an effect, and the overrides among
+// them. changed is false if there are no such entries.
+func (r Record) WithoutExpired(now time.Time) (rest Record, ended []Override, changed bool) {
+	rest = Record{Service: r.Service, Overrides: r.Current(now)}
+	rest.Requests = slices.DeleteFunc(slices.Clone(r.Requests), func(q Request) bool { return q.expired(now) })
+	ended = slices.DeleteFunc(slices.Clone(r.Overrides), func(o Override) bool { return !o.Expired(now) })
+	return rest, ended, len(ended) > 0 || len(rest.Requests) < len(r.Requests)
+}
+
+// Empty reports whether the record can be deleted.
+func (r Record) Empty() bool { return len(r.Overrides)+len(r.Requests) == 0 }

@@ -1,0 +1,299 @@
+// Package overrides stores operators' overrides, within each service's disruption budget and each
+// actor's rate limit. The discovery engine applies them, and removes those that expire.
+package overrides
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+// Reasons of the errors that refuse an override.
+const (
+	ReasonBudgetExceeded = "DisruptionBudgetExceeded"
+	ReasonLastInstance   = "LastInstance"
+	ReasonRateLimited    = "OverrideRateLimited"
+	ReasonSelfApproval   = "SelfApproval"
+)
+
+// Discovery reports the health of instances, and applies stored overrides.
+type Discovery interface {
+	InstanceStatuses(service string) (_ []engine.InstanceStatus, observing bool)
+	OverridesChanged()
+}
+
+// Deployments reads the state of deployed services. See state.Reader.
+type Deployments interface {
+	Snapshot(ctx context.Context, service string) (*service.Snapshot, *service.ClusterState, error)
+}
+
+// Manager adds, approves and removes overrides. It is safe for concurrent use.
+type Manager struct {
+	store       store.Store
+	deployments Deployments
+	discovery   Discovery
+	requests    *prometheus.CounterVec
+}
+
+// New returns a Manager. It starts no goroutines.
+func New(st store.Store, deployments Deployments, discovery Discovery) *Manager {
+	return &Manager{store: st, deployments: deployments, discovery: discovery, requests: prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_control_override_requests_total",
+		Help: "Authorized requests to add, approve or remove an override, by result: ok, pending, the reason for a refusal, or an error code.",
+	}, []string{"action", "result"})}
+}
+
+// Collector returns the Manager's metrics.
+func (m *Manager) Collector() prometheus.Collector { return m.requests }
+
+// Request asks for an override.
+type Request struct {
+	Service string
+	// Instance is an instance's ID, slot, orchestrator's name or address.
+	Instance      string
+	Duration      time.Duration
+	Reason, Actor string
+	// ExceedBudget stores a pending request if the budget does not allow the override.
+	ExceedBudget bool
+}
+
+func (r Request) validate() error {
+	switch {
+	case r.Duration < override.MinDuration || r.Duration > override.MaxDuration:
+		return errcode.New(errcode.Invalid, "use a duration from 1s to 24h, such as --for 30m", "override duration %s is out of range", r.Duration)
+	case strings.TrimSpace(r.Reason) == "":
+		return errcode.New(errcode.Invalid, "add one, such as --reason 'bad disk'", "an override needs a reason")
+	case len(r.Reason) > override.MaxReasonBytes:
+		return errcode.New(errcode.Invalid, "", "the reason has %d bytes: use at most %d", len(r.Reason), override.MaxReasonBytes)
+	}
+	return nil
+}
+
+// Result is a stored override, and its effect on the budget once it is active.
+type Result struct {
+	override.Override
+	Budget override.Assessment
+}
+
+// Add stores an override, or a request for one. It replaces an earlier override of the same instance,
+// and is then assessed as if that one did not exist, so that an approval cannot be extended.
+func (m *Manager) Add(ctx context.Context, r Request) (out Result, err error) {
+	defer func() { m.count("add", out.Pending, err) }()
+	if err := r.validate(); err != nil {
+		return out, err
+	}
+	err = m.update(ctx, r.Service, r.Actor, func(c *change) error {
+		if err := c.checkLimits(); err != nil {
+			return err
+		}
+		x, err := c.findInstance(r.Instance)
+		if err != nil {
+			return err
+		}
+		out.Override = override.Override{
+			ID: ulid.Make().String(), Instance: x.ID, Target: x.StableName(), Reason: r.Reason, Duration: r.Duration,
+			RequestedBy: r.Actor, RequestedAt: c.now, ExpiresAt: c.now.Add(r.Duration),
+		}
+		if out.Budget, err = c.assess(ctx, x); err != nil {
+			return err
+		}
+		reason := override.ReasonAdded
+		if !out.Budget.Allowed() {
+			if !r.ExceedBudget {
+				return budgetError(r.Service, out.Target, out.Budget)
+			}
+			reason, out.Pending, out.ExpiresAt = override.ReasonRequested, true, c.now.Add(override.ApprovalTimeout)
+		}
+		c.record.Requests = append(c.record.Requests, override.Request{Actor: r.Actor, At: c.now})
+		c.put(reason, out.Override)
+		return nil
+	})
+	return out, err
+}
+
+// Approve starts a pending override, whatever the budget. Its duration counts from now. name is the
+// override's ID, instance or target.
+func (m *Manager) Approve(ctx context.Context, serviceName, name, actor string) (out Result, err error) {
+	defer func() { m.count("approve", false, err) }()
+	err = m.update(ctx, serviceName, actor, func(c *change) error {
+		found := c.findOverrides(name)
+		i := slices.IndexFunc(found, func(o override.Override) bool { return o.Pending })
+		if i < 0 {
+			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead override list "+serviceName+"`", "service %s has no pending override %q", serviceName, name)
+		}
+		out.Override = found[i]
+		if out.RequestedBy == actor {
+			return refusal(errcode.Forbidden, "ask another user with the operator role for "+serviceName,
+				alert.New(ReasonSelfApproval, "{actor} requested this override, and so cannot approve it", actor))
+		}
+		x, err := c.findInstance(out.Target)
+		if err != nil {
+			return err
+		}
+		if out.Budget, err = c.assess(ctx, x); err != nil {
+			return err
+		}
+		out.Pending, out.ApprovedBy, out.ExpiresAt = false, actor, c.now.Add(out.Duration)
+		c.put(override.ReasonApproved, out.Override)
+		return nil
+	})
+	return out, err
+}
+
+// Remove ends the overrides and requests with the given ID, instance or target, and returns them. It
+// is not rate-limited.
+func (m *Manager) Remove(ctx context.Context, serviceName, name, actor string) (removed []override.Override, err error) {
+	defer func() { m.count("remove", false, err) }()
+	err = m.update(ctx, serviceName, actor, func(c *change) error {
+		if removed = c.findOverrides(name); len(removed) == 0 {
+			return errcode.New(errcode.NotFound, "it may have expired; run `fairlead override list "+serviceName+"`", "service %s has no override %q", serviceName, name)
+		}
+		for _, o := range removed {
+			c.record.Overrides = slices.DeleteFunc(c.record.Overrides, func(x override.Override) bool { return x.ID == o.ID })
+			c.addHistory(alert.New(override.ReasonRemoved, "{actor} removed the", actor).AppendIf(o.Pending, " pending").Append(" override of {target}.", o.Target))
+		}
+		return nil
+	})
+	return removed, err
+}
+
+// List returns the current overrides and requests of one service, or of all if serviceName is empty.
+func (m *Manager) List(ctx context.Context, serviceName string) ([]override.Record, error) {
+	all, err := records.List[override.Record](ctx, m.store, override.Kind, serviceName)
+	all = slices.DeleteFunc(all, func(r override.Record) bool { return serviceName != "" && r.Service != serviceName })
+	for i, r := range all {
+		all[i].Overrides = r.Current(time.Now())
+	}
+	return all, err
+}
+
+// maxConditions limits how many overrides status output lists.
+const maxConditions = 10
+
+// Conditions describes a service's overrides for status output. It returns nil if the store fails.
+func (m *Manager) Conditions(ctx context.Context, serviceName string) (out alert.List) {
+	r, _, _, _ := records.Get[override.Record](ctx, m.store, override.Kind, serviceName)
+	for _, o := range r.Current(time.Now()) {
+		out = append(out, o.Describe(serviceName))
+	}
+	if more := len(out) - maxConditions; more > 0 {
+		out = append(out[:maxConditions], alert.New("MoreOverrides", "{count} more overrides. Run `fairlead override list {service}`.", more, serviceName))
+	}
+	return out
+}
+
+func (m *Manager) count(action string, pending bool, err error) {
+	result := "ok"
+	if err != nil {
+		result = cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)))
+	} else if pending {
+		result = "pending"
+	}
+	m.requests.WithLabelValues(action, result).Inc()
+}
+
+// maxAttempts limits how often a change is decided again because its inputs changed before the commit.
+const maxAttempts = 50
+
+// update lets edit change a service's overrides, and commits the result if nothing that it was based on
+// has changed. Otherwise it starts again.
+func (m *Manager) update(ctx context.Context, serviceName, actor string, edit func(*change) error) error {
+	for range maxAttempts {
+		c := &change{store: m.store, actor: actor, now: time.Now().UTC()}
+		record, version, _, err := records.Get[override.Record](ctx, m.store, override.Kind, serviceName)
+		if err != nil {
+			return err
+		}
+		c.record, c.record.Service = record, serviceName
+		if c.deployment, c.cluster, err = m.deployments.Snapshot(ctx, serviceName); err != nil {
+			return err
+		}
+		c.instances, c.observing = m.discovery.InstanceStatuses(serviceName)
+		if err := edit(c); err != nil {
+			return err
+		}
+		c.tx.RequireVersion(service.KindDesired, serviceName, c.deployment.Desired.Version)
+		c.tx.Put(override.Kind, serviceName, version, c.record)
+		if err := c.tx.Commit(ctx, m.store); store.AsConflict(err) == nil {
+			m.discovery.OverridesChanged()
+			return err
+		}
+	}
+	return errcode.New(errcode.Conflict, "try again", "service %s keeps changing", serviceName)
+}
+
+// change is one attempt to edit a service's overrides.
+type change struct {
+	store      store.Store
+	actor      string
+	now        time.Time
+	record     override.Record
+	deployment *service.Snapshot
+	cluster    *service.ClusterState
+	instances  []engine.InstanceStatus
+	observing  bool // instances is known
+	tx         records.Tx
+}
+
+func (c *change) put(reason alert.Reason, o override.Override) {
+	c.record.Put(o)
+	a := o.Describe(c.record.Service)
+	a.Reason = reason
+	c.addHistory(a)
+}
+
+// addHistory adds a to the service's health history and, if the service is deployed, to its events.
+func (c *change) addHistory(a alert.Alert) {
+	name := c.record.Service
+	key := name + "." + ulid.Make().String()
+	c.tx.Put(history.KindPolicyChange, key, 0, history.PolicyChange{
+		Service: name, At: c.now, By: c.actor, Kind: override.EventKind, Changes: []history.FieldChange{{Field: a.Details["target"], New: a.Message}},
+	})
+	if d := c.deployment.Desired; d.Exists() && !d.Value.Deleted {
+		c.tx.Put(event.KindEvent, key, 0, event.Event{Service: name, At: c.now, Generation: d.Value.Generation, Kind: override.EventKind}.WithAlert(a))
+	}
+}
+
+// checkLimits returns an error if the actor or the service cannot have another override now.
+func (c *change) checkLimits() error {
+	name := c.record.Service
+	if delay := c.record.RateLimitDelay(c.actor, c.now); delay > 0 {
+		a := alert.New(ReasonRateLimited, "{actor} has reached the limit of {limit} overrides of {service} in {window}", c.actor, override.RateLimit, name, override.RateWindow)
+		a.Details["retry_after"] = (delay + time.Second - 1).Truncate(time.Second).String()
+		return refusal(errcode.Exhausted, "try again in "+a.Details["retry_after"]+", or use `fairlead hosts drain` or `fairlead rollback` for a wider problem", a)
+	}
+	if len(c.record.Overrides) >= override.MaxPerService {
+		return errcode.New(errcode.Exhausted, "remove some with `fairlead override remove`", "service %s has the maximum of %d overrides", name, override.MaxPerService)
+	}
+	return nil
+}
+
+// findOverrides returns the current overrides and requests that name refers to.
+func (c *change) findOverrides(name string) []override.Override {
+	target := name
+	if x, err := c.findInstance(name); err == nil {
+		target = x.StableName()
+	}
+	return slices.DeleteFunc(c.record.Current(c.now), func(o override.Override) bool {
+		return o.ID != name && o.Instance != name && o.Target != target
+	})
+}
+
+func refusal(code errcode.Code, hint string, a alert.Alert) error {
+	return &errcode.Error{Code: code, Message: a.Message, Hint: hint, Reason: string(a.Reason), Details: a.Details}
+}
