@@ -102,7 +102,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	if err != nil {
 		return c.applyExitError(written, err)
 	}
-	changed, err := set.applyIntegrations(c, cl)
+	changed, err := set.applyIntegrations(c, cl, false)
 	if written = written || changed; err != nil {
 		return c.applyExitError(written, err)
 	}
@@ -122,7 +122,8 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 		}
 		submitted, written = append(submitted, a), written || !a.GetUnchanged()
 	}
-	var failed error
+	changed, failed := set.applyIntegrations(c, cl, true)
+	written = written || changed
 	for _, a := range submitted {
 		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
 	}

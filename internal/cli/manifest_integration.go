@@ -24,6 +24,8 @@ func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun
 		result, err = resultOf(inv, cl.SetSink, &fairleadv1.SetSinkRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
 	case *fairleadv1.BindingSpec:
 		result, err = resultOf(inv, cl.bindings.SetBinding, &fairleadv1.SetBindingRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
+	case *fairleadv1.DisruptionBudget:
+		result, err = resultOf(inv, cl.SetDisruptionBudget, &fairleadv1.SetDisruptionBudgetRequest{Service: x.Name, Budget: spec, DryRun: dryRun})
 	}
 	if err != nil {
 		return "", fmt.Errorf("%s %s: %w", x.Kind, x.Name, err)
@@ -79,8 +81,12 @@ func (inv *invocation) checkSourcesExist(cl *client, names []string, inFile map[
 	return nil
 }
 
-func (set manifestSet) applyIntegrations(c *invocation, cl *client) (written bool, _ error) {
+// applyIntegrations stores either the integrations that need their service to exist, or the others.
+func (set manifestSet) applyIntegrations(c *invocation, cl *client, afterServices bool) (written bool, _ error) {
 	for _, x := range set.integrations {
+		if _, needsService := x.Spec.(*fairleadv1.DisruptionBudget); needsService != afterServices {
+			continue
+		}
 		result, err := c.setIntegration(cl, x, false, set.force)
 		if err != nil {
 			return written, err

@@ -36,22 +36,17 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 
 type policySetCmd struct {
 	Name           string `arg:"" noun:"service" help:"Name of the service."`
-	File           string `short:"f" name:"file" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
-	MaxUnavailable string `name:"max-unavailable" placeholder:"N|N%" help:"Disruption budget: how many instances may be unavailable after an override. Without --file, the other settings are kept. Default: 25%."`
+	File           string `short:"f" name:"file" required:"" xor:"input" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
+	MaxUnavailable string `name:"max-unavailable" required:"" xor:"input" placeholder:"N|N%" help:"Change only the disruption budget: how many instances may be unavailable after an override. Default: 25%."`
 	Force          bool   `name:"force" help:"Apply the policy even if it is unsafe."`
 }
 
 func (cmd *policySetCmd) Run(c *invocation) error {
-	m := &fairleadv1.ServicePolicy{}
-	budget, err := parseDisruptionBudget(cmd.MaxUnavailable)
-	switch {
-	case err != nil:
-	case cmd.File != "":
-		err = c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m)
-	case budget == nil:
-		err = errcode.New(errcode.Invalid, "use --file or --max-unavailable", "nothing to set")
+	if cmd.MaxUnavailable != "" {
+		return cmd.setDisruptionBudget(c)
 	}
-	if err != nil {
+	m := &fairleadv1.ServicePolicy{}
+	if err := c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m); err != nil {
 		return err
 	}
 	cl, err := c.dial()
@@ -59,14 +54,6 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	if cmd.File == "" {
-		current, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
-		if err != nil {
-			return apiError(err)
-		}
-		m, cmd.Force = current.Msg.GetPolicy(), true // any unsafe setting was accepted earlier
-	}
-	m.DisruptionBudget = cmp.Or(budget, m.GetDisruptionBudget())
 	resp, err := cl.SetPolicy(c.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force}))
 	if err != nil {
 		return apiError(err)
@@ -78,19 +65,24 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
 }
 
-// parseDisruptionBudget parses a count or a percentage. It returns nil if text is empty.
-func parseDisruptionBudget(text string) (*fairleadv1.DisruptionBudget, error) {
-	digits, isPercent := strings.CutSuffix(text, "%")
+func (cmd *policySetCmd) setDisruptionBudget(c *invocation) error {
+	digits, isPercent := strings.CutSuffix(cmd.MaxUnavailable, "%")
 	n, err := strconv.ParseInt(digits, 10, 32)
-	switch {
-	case text == "":
-		return nil, nil
-	case err != nil:
-		return nil, errcode.New(errcode.Invalid, "use a count such as 2, or a percentage such as 25%", "invalid --max-unavailable %q", text)
-	case isPercent:
-		return &fairleadv1.DisruptionBudget{MaxUnavailablePercent: new(int32(n))}, nil
+	if err != nil {
+		return errcode.New(errcode.Invalid, "use a count such as 2, or a percentage such as 25%", "invalid --max-unavailable %q", cmd.MaxUnavailable)
 	}
-	return &fairleadv1.DisruptionBudget{MaxUnavailable: new(int32(n))}, nil
+	budget := &fairleadv1.DisruptionBudget{MaxUnavailable: new(int32(n))}
+	if isPercent {
+		budget = &fairleadv1.DisruptionBudget{MaxUnavailablePercent: new(int32(n))}
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	return callAndPrint(c, cl.SetDisruptionBudget, &fairleadv1.SetDisruptionBudgetRequest{Service: cmd.Name, Budget: budget}, func(*fairleadv1.SetDisruptionBudgetResponse) {
+		c.out.line("The disruption budget of %s is %s.", cmd.Name, cmd.MaxUnavailable)
+	})
 }
 
 // readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of

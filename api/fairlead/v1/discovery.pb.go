@@ -5440,6 +5440,111 @@ func (x *DisruptionBudget) GetMaxUnavailablePercent() int32 {
 	return 0
 }
 
+type SetDisruptionBudgetRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Budget  *DisruptionBudget      `protobuf:"bytes,2,opt,name=budget,proto3" json:"budget,omitempty"`
+	// Only validates the budget and returns the result. The service need not exist yet.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDisruptionBudgetRequest) Reset() {
+	*x = SetDisruptionBudgetRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDisruptionBudgetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDisruptionBudgetRequest) ProtoMessage() {}
+
+func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDisruptionBudgetRequest.ProtoReflect.Descriptor instead.
+func (*SetDisruptionBudgetRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *SetDisruptionBudgetRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *SetDisruptionBudgetRequest) GetBudget() *DisruptionBudget {
+	if x != nil {
+		return x.Budget
+	}
+	return nil
+}
+
+func (x *SetDisruptionBudgetRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type SetDisruptionBudgetResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of created, updated and unchanged.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDisruptionBudgetResponse) Reset() {
+	*x = SetDisruptionBudgetResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDisruptionBudgetResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDisruptionBudgetResponse) ProtoMessage() {}
+
+func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDisruptionBudgetResponse.ProtoReflect.Descriptor instead.
+func (*SetDisruptionBudgetResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *SetDisruptionBudgetResponse) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
 // GuardPolicy configures the fraction guard, which activates when too few instances of a request
 // group are healthy in a zone.
 type GuardPolicy struct {
@@ -5454,7 +5559,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5571,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5584,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5508,7 +5613,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5625,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5638,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5565,7 +5670,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5577,7 +5682,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5590,7 +5695,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5630,7 +5735,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5642,7 +5747,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5655,7 +5760,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -5678,7 +5783,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5795,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5808,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *FieldChange) GetField() string {
@@ -5747,7 +5852,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5759,7 +5864,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5772,7 +5877,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -6312,7 +6417,13 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x0fmax_unavailable\x18\x01 \x01(\x05H\x00R\x0emaxUnavailable\x88\x01\x01\x12;\n" +
 	"\x17max_unavailable_percent\x18\x02 \x01(\x05H\x01R\x15maxUnavailablePercent\x88\x01\x01B\x12\n" +
 	"\x10_max_unavailableB\x1a\n" +
-	"\x18_max_unavailable_percent\"O\n" +
+	"\x18_max_unavailable_percent\"\x86\x01\n" +
+	"\x1aSetDisruptionBudgetRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x125\n" +
+	"\x06budget\x18\x02 \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x06budget\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"5\n" +
+	"\x1bSetDisruptionBudgetResponse\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\tR\x06result\"O\n" +
 	"\vGuardPolicy\x12\x1f\n" +
 	"\bfraction\x18\x01 \x01(\x01H\x00R\bfraction\x88\x01\x01\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\tR\x04modeB\v\n" +
@@ -6354,7 +6465,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
 	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
 	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
-	"\x12SYNC_STATE_DRIFTED\x10\x062\x88\x0e\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\xf2\x0e\n" +
 	"\x13DiscoveryAPIService\x12V\n" +
 	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
 	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
@@ -6368,7 +6479,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10SetStaticService\x12$.fairlead.v1.SetStaticServiceRequest\x1a%.fairlead.v1.SetStaticServiceResponse\x12e\n" +
 	"\x12ListStaticServices\x12&.fairlead.v1.ListStaticServicesRequest\x1a'.fairlead.v1.ListStaticServicesResponse\x12J\n" +
 	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\x12J\n" +
-	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\x12P\n" +
+	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\x12h\n" +
+	"\x13SetDisruptionBudget\x12'.fairlead.v1.SetDisruptionBudgetRequest\x1a(.fairlead.v1.SetDisruptionBudgetResponse\x12P\n" +
 	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\x12\\\n" +
 	"\x0fListSubscribers\x12#.fairlead.v1.ListSubscribersRequest\x1a$.fairlead.v1.ListSubscribersResponse\x12P\n" +
 	"\vListRouters\x12\x1f.fairlead.v1.ListRoutersRequest\x1a .fairlead.v1.ListRoutersResponse\x12Y\n" +
@@ -6392,115 +6504,117 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
-	(SyncState)(0),                     // 0: fairlead.v1.SyncState
-	(*ListInstancesRequest)(nil),       // 1: fairlead.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 2: fairlead.v1.ListInstancesResponse
-	(*RevisionTraffic)(nil),            // 3: fairlead.v1.RevisionTraffic
-	(*FractionGuardStatus)(nil),        // 4: fairlead.v1.FractionGuardStatus
-	(*InstanceHealth)(nil),             // 5: fairlead.v1.InstanceHealth
-	(*Confidence)(nil),                 // 6: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),     // 7: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil),    // 8: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),               // 9: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),     // 10: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),    // 11: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),               // 12: fairlead.v1.PolicyChange
-	(*Transition)(nil),                 // 13: fairlead.v1.Transition
-	(*GetContractRequest)(nil),         // 14: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),        // 15: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),         // 16: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),        // 17: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),             // 18: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),                // 19: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),              // 20: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),           // 21: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),         // 22: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),        // 23: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),               // 24: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),        // 25: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),       // 26: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),          // 27: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),         // 28: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),            // 29: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),           // 30: fairlead.v1.GetDrillResponse
-	(*StopDrillRequest)(nil),           // 31: fairlead.v1.StopDrillRequest
-	(*StopDrillResponse)(nil),          // 32: fairlead.v1.StopDrillResponse
-	(*Drill)(nil),                      // 33: fairlead.v1.Drill
-	(*DrillRouter)(nil),                // 34: fairlead.v1.DrillRouter
-	(*DrillParticipant)(nil),           // 35: fairlead.v1.DrillParticipant
-	(*DrillVerdict)(nil),               // 36: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),     // 37: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil),    // 38: fairlead.v1.ListSubscribersResponse
-	(*AcknowledgedVersion)(nil),        // 39: fairlead.v1.AcknowledgedVersion
-	(*SubscriberStatus)(nil),           // 40: fairlead.v1.SubscriberStatus
-	(*ListRoutersRequest)(nil),         // 41: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),        // 42: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                     // 43: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),      // 44: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),     // 45: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),         // 46: fairlead.v1.PropagationLatency
-	(*PropagationObjective)(nil),       // 47: fairlead.v1.PropagationObjective
-	(*ListFlapsRequest)(nil),           // 48: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),          // 49: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),                 // 50: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),         // 51: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),        // 52: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),              // 53: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),          // 54: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),        // 55: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),       // 56: fairlead.v1.TestContractResponse
-	(*ReplayedEjection)(nil),           // 57: fairlead.v1.ReplayedEjection
-	(*GuardActivation)(nil),            // 58: fairlead.v1.GuardActivation
-	(*SetStaticServiceRequest)(nil),    // 59: fairlead.v1.SetStaticServiceRequest
-	(*SetStaticServiceResponse)(nil),   // 60: fairlead.v1.SetStaticServiceResponse
-	(*ListStaticServicesRequest)(nil),  // 61: fairlead.v1.ListStaticServicesRequest
-	(*ListStaticServicesResponse)(nil), // 62: fairlead.v1.ListStaticServicesResponse
-	(*StaticService)(nil),              // 63: fairlead.v1.StaticService
-	(*StaticEndpoint)(nil),             // 64: fairlead.v1.StaticEndpoint
-	(*GetPolicyRequest)(nil),           // 65: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),          // 66: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),           // 67: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),          // 68: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),              // 69: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),           // 70: fairlead.v1.DisruptionBudget
-	(*GuardPolicy)(nil),                // 71: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                 // 72: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),         // 73: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),        // 74: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                // 75: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),            // 76: fairlead.v1.EvidenceSummary
-	nil,                                // 77: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),              // 78: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),      // 79: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),        // 80: google.protobuf.Duration
-	(*ViewSubscriber)(nil),             // 81: fairlead.v1.ViewSubscriber
-	(*Condition)(nil),                  // 82: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 83: fairlead.v1.PendingStop
+	(SyncState)(0),                      // 0: fairlead.v1.SyncState
+	(*ListInstancesRequest)(nil),        // 1: fairlead.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),       // 2: fairlead.v1.ListInstancesResponse
+	(*RevisionTraffic)(nil),             // 3: fairlead.v1.RevisionTraffic
+	(*FractionGuardStatus)(nil),         // 4: fairlead.v1.FractionGuardStatus
+	(*InstanceHealth)(nil),              // 5: fairlead.v1.InstanceHealth
+	(*Confidence)(nil),                  // 6: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),      // 7: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil),     // 8: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),                // 9: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),      // 10: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),     // 11: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),                // 12: fairlead.v1.PolicyChange
+	(*Transition)(nil),                  // 13: fairlead.v1.Transition
+	(*GetContractRequest)(nil),          // 14: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),         // 15: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),          // 16: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),         // 17: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),              // 18: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),                 // 19: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),               // 20: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),            // 21: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),          // 22: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),         // 23: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),                // 24: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),         // 25: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),        // 26: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),           // 27: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),          // 28: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),             // 29: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),            // 30: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),            // 31: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),           // 32: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                       // 33: fairlead.v1.Drill
+	(*DrillRouter)(nil),                 // 34: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),            // 35: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),                // 36: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),      // 37: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),     // 38: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),         // 39: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),            // 40: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),          // 41: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),         // 42: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                      // 43: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),       // 44: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),      // 45: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),          // 46: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),        // 47: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),            // 48: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),           // 49: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                  // 50: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),          // 51: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),         // 52: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),               // 53: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),           // 54: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),         // 55: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),        // 56: fairlead.v1.TestContractResponse
+	(*ReplayedEjection)(nil),            // 57: fairlead.v1.ReplayedEjection
+	(*GuardActivation)(nil),             // 58: fairlead.v1.GuardActivation
+	(*SetStaticServiceRequest)(nil),     // 59: fairlead.v1.SetStaticServiceRequest
+	(*SetStaticServiceResponse)(nil),    // 60: fairlead.v1.SetStaticServiceResponse
+	(*ListStaticServicesRequest)(nil),   // 61: fairlead.v1.ListStaticServicesRequest
+	(*ListStaticServicesResponse)(nil),  // 62: fairlead.v1.ListStaticServicesResponse
+	(*StaticService)(nil),               // 63: fairlead.v1.StaticService
+	(*StaticEndpoint)(nil),              // 64: fairlead.v1.StaticEndpoint
+	(*GetPolicyRequest)(nil),            // 65: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),           // 66: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),            // 67: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),           // 68: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),               // 69: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),            // 70: fairlead.v1.DisruptionBudget
+	(*SetDisruptionBudgetRequest)(nil),  // 71: fairlead.v1.SetDisruptionBudgetRequest
+	(*SetDisruptionBudgetResponse)(nil), // 72: fairlead.v1.SetDisruptionBudgetResponse
+	(*GuardPolicy)(nil),                 // 73: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                  // 74: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),          // 75: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),         // 76: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                 // 77: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),             // 78: fairlead.v1.EvidenceSummary
+	nil,                                 // 79: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),               // 80: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),       // 81: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),         // 82: google.protobuf.Duration
+	(*ViewSubscriber)(nil),              // 83: fairlead.v1.ViewSubscriber
+	(*Condition)(nil),                   // 84: fairlead.v1.Condition
+	(*PendingStop)(nil),                 // 85: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	5,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	4,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	78,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	80,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	3,   // 3: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
-	79,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	79,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	81,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	81,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	6,   // 6: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	80,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	82,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	5,   // 8: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	81,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	83,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	4,   // 10: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	9,   // 11: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	76,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	80,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	80,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	80,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	78,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	82,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	82,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	82,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
 	13,  // 16: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	12,  // 17: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	79,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	75,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	79,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	81,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	77,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	81,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
 	18,  // 21: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 22: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 23: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
@@ -6508,67 +6622,67 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	21,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
 	19,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
 	24,  // 27: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	80,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	80,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	79,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	80,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	80,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	82,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	80,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	82,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	82,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	81,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	82,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	82,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	84,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	82,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
 	33,  // 35: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
 	33,  // 36: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	79,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	80,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	80,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	81,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	82,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	82,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
 	35,  // 40: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
 	36,  // 41: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	82,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	84,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
 	34,  // 43: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	80,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	82,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	80,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	80,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	82,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	82,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	80,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	80,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	80,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	82,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	84,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	82,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	82,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	84,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	84,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	82,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	82,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	82,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
 	39,  // 53: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
 	40,  // 54: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	80,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	80,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	80,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	80,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	82,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	82,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	82,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	82,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
 	0,   // 59: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
 	43,  // 60: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	83,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	80,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	85,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	82,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
 	0,   // 63: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
 	46,  // 64: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
 	47,  // 65: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
 	40,  // 66: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	80,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	80,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	80,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	80,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	80,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	80,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	82,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	82,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	82,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	82,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	82,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	82,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
 	50,  // 73: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	79,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	80,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	81,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	82,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
 	13,  // 76: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
 	53,  // 77: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
 	54,  // 78: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	80,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	82,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
 	18,  // 80: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	80,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	79,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	79,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	82,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	81,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	81,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
 	57,  // 84: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
 	57,  // 85: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
 	58,  // 86: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	79,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	79,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	81,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	81,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
 	64,  // 89: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	63,  // 90: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
 	63,  // 91: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
@@ -6576,61 +6690,64 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	69,  // 93: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 94: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 95: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	71,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	72,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	77,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	73,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	74,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	79,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
 	70,  // 99: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	4,   // 100: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	80,  // 101: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	80,  // 102: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	80,  // 103: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	1,   // 104: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	7,   // 105: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	10,  // 106: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	14,  // 107: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	16,  // 108: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	22,  // 109: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	48,  // 110: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	51,  // 111: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	55,  // 112: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	59,  // 113: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	61,  // 114: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	65,  // 115: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	67,  // 116: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	73,  // 117: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	37,  // 118: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	41,  // 119: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	44,  // 120: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	25,  // 121: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	27,  // 122: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	29,  // 123: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	31,  // 124: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	2,   // 125: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	8,   // 126: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	11,  // 127: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	15,  // 128: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	17,  // 129: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	23,  // 130: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	49,  // 131: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	52,  // 132: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	56,  // 133: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	60,  // 134: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	62,  // 135: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	66,  // 136: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	68,  // 137: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	74,  // 138: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	38,  // 139: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	42,  // 140: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	45,  // 141: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	26,  // 142: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	28,  // 143: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	30,  // 144: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	32,  // 145: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	125, // [125:146] is the sub-list for method output_type
-	104, // [104:125] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	70,  // 100: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
+	4,   // 101: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	82,  // 102: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	82,  // 103: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	82,  // 104: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	1,   // 105: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	7,   // 106: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	10,  // 107: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	14,  // 108: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	16,  // 109: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	22,  // 110: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	48,  // 111: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	51,  // 112: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	55,  // 113: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	59,  // 114: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	61,  // 115: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
+	65,  // 116: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	67,  // 117: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	71,  // 118: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
+	75,  // 119: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	37,  // 120: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	41,  // 121: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	44,  // 122: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	25,  // 123: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	27,  // 124: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	29,  // 125: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	31,  // 126: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	2,   // 127: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	8,   // 128: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	11,  // 129: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	15,  // 130: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	17,  // 131: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	23,  // 132: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	49,  // 133: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	52,  // 134: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	56,  // 135: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	60,  // 136: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	62,  // 137: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
+	66,  // 138: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	68,  // 139: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	72,  // 140: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
+	76,  // 141: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	38,  // 142: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	42,  // 143: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	45,  // 144: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	26,  // 145: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	28,  // 146: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	30,  // 147: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	32,  // 148: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	127, // [127:149] is the sub-list for method output_type
+	105, // [105:127] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6642,14 +6759,14 @@ func file_fairlead_v1_discovery_proto_init() {
 	file_fairlead_v1_discovery_proto_msgTypes[17].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[69].OneofWrappers = []any{}
-	file_fairlead_v1_discovery_proto_msgTypes[70].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   77,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

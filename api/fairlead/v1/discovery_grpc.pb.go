@@ -19,27 +19,28 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	DiscoveryAPIService_ListInstances_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/ListInstances"
-	DiscoveryAPIService_ExplainInstance_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
-	DiscoveryAPIService_ListTransitions_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
-	DiscoveryAPIService_GetContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/GetContract"
-	DiscoveryAPIService_SetContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/SetContract"
-	DiscoveryAPIService_ListProbers_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListProbers"
-	DiscoveryAPIService_ListFlaps_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
-	DiscoveryAPIService_DiffRuntime_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
-	DiscoveryAPIService_TestContract_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/TestContract"
-	DiscoveryAPIService_SetStaticService_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
-	DiscoveryAPIService_ListStaticServices_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
-	DiscoveryAPIService_GetPolicy_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
-	DiscoveryAPIService_SetPolicy_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
-	DiscoveryAPIService_DecideGuard_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
-	DiscoveryAPIService_ListSubscribers_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
-	DiscoveryAPIService_ListRouters_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListRouters"
-	DiscoveryAPIService_GetPropagation_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
-	DiscoveryAPIService_PrepareDrill_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
-	DiscoveryAPIService_StartDrill_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/StartDrill"
-	DiscoveryAPIService_GetDrill_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetDrill"
-	DiscoveryAPIService_StopDrill_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/StopDrill"
+	DiscoveryAPIService_ListInstances_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/ListInstances"
+	DiscoveryAPIService_ExplainInstance_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
+	DiscoveryAPIService_ListTransitions_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
+	DiscoveryAPIService_GetContract_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/GetContract"
+	DiscoveryAPIService_SetContract_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/SetContract"
+	DiscoveryAPIService_ListProbers_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/ListProbers"
+	DiscoveryAPIService_ListFlaps_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
+	DiscoveryAPIService_DiffRuntime_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
+	DiscoveryAPIService_TestContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/TestContract"
+	DiscoveryAPIService_SetStaticService_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
+	DiscoveryAPIService_ListStaticServices_FullMethodName  = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
+	DiscoveryAPIService_GetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
+	DiscoveryAPIService_SetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
+	DiscoveryAPIService_SetDisruptionBudget_FullMethodName = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
+	DiscoveryAPIService_DecideGuard_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
+	DiscoveryAPIService_ListSubscribers_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
+	DiscoveryAPIService_ListRouters_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/ListRouters"
+	DiscoveryAPIService_GetPropagation_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
+	DiscoveryAPIService_PrepareDrill_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
+	DiscoveryAPIService_StartDrill_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/StartDrill"
+	DiscoveryAPIService_GetDrill_FullMethodName            = "/fairlead.v1.DiscoveryAPIService/GetDrill"
+	DiscoveryAPIService_StopDrill_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/StopDrill"
 )
 
 // DiscoveryAPIServiceClient is the client API for DiscoveryAPIService service.
@@ -75,6 +76,8 @@ type DiscoveryAPIServiceClient interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error)
+	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
+	SetDisruptionBudget(ctx context.Context, in *SetDisruptionBudgetRequest, opts ...grpc.CallOption) (*SetDisruptionBudgetResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -233,6 +236,16 @@ func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, in *SetPolicy
 	return out, nil
 }
 
+func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, in *SetDisruptionBudgetRequest, opts ...grpc.CallOption) (*SetDisruptionBudgetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetDisruptionBudgetResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetDisruptionBudget_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *discoveryAPIServiceClient) DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DecideGuardResponse)
@@ -346,6 +359,8 @@ type DiscoveryAPIServiceServer interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error)
+	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
+	SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -412,6 +427,9 @@ func (UnimplementedDiscoveryAPIServiceServer) GetPolicy(context.Context, *GetPol
 }
 func (UnimplementedDiscoveryAPIServiceServer) SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetPolicy not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetDisruptionBudget not implemented")
 }
 func (UnimplementedDiscoveryAPIServiceServer) DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DecideGuard not implemented")
@@ -692,6 +710,24 @@ func _DiscoveryAPIService_SetPolicy_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _DiscoveryAPIService_SetDisruptionBudget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetDisruptionBudgetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).SetDisruptionBudget(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_SetDisruptionBudget_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).SetDisruptionBudget(ctx, req.(*SetDisruptionBudgetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _DiscoveryAPIService_DecideGuard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DecideGuardRequest)
 	if err := dec(in); err != nil {
@@ -894,6 +930,10 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetPolicy",
 			Handler:    _DiscoveryAPIService_SetPolicy_Handler,
+		},
+		{
+			MethodName: "SetDisruptionBudget",
+			Handler:    _DiscoveryAPIService_SetDisruptionBudget_Handler,
 		},
 		{
 			MethodName: "DecideGuard",

@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Integration is a document that connects Fairlead to another system. Its spec has the fields of an
-// API message.
+// Integration is a document that connects Fairlead to another system, or sets a service's disruption
+// budget. Its spec has the fields of an API message.
 type Integration struct {
 	Kind, Name string
 	Spec       proto.Message
@@ -33,6 +33,7 @@ var integrationKinds = []integrationKind{
 	{"ExternalService", (*fairleadv1.ExternalServiceSpec)(nil)},
 	{"Sink", (*fairleadv1.SinkSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
+	{"DisruptionBudget", (*fairleadv1.DisruptionBudget)(nil)},
 }
 
 // integrationIndex returns the position of kind in integrationKinds, or -1.
@@ -74,7 +75,9 @@ func formatType(message protoreflect.MessageDescriptor) reflect.Type {
 		case protoreflect.BoolKind:
 			t = reflect.TypeFor[bool]()
 		case protoreflect.Int32Kind:
-			t = reflect.TypeFor[int]()
+			if t = reflect.TypeFor[int](); field.HasPresence() {
+				t = reflect.PointerTo(t)
+			}
 		}
 		if field.IsList() {
 			t = reflect.SliceOf(t)
@@ -105,8 +108,8 @@ func (r *report) fillMessage(path string, m protoreflect.Message, v reflect.Valu
 			}
 		case field.Message() != nil:
 			m.Set(field, protoreflect.ValueOf(r.fillMessage(path, m.NewField(field).Message(), value.Elem())))
-		case value.CanInt():
-			m.Set(field, protoreflect.ValueOf(int32(value.Int())))
+		case reflect.Indirect(value).CanInt():
+			m.Set(field, protoreflect.ValueOf(int32(reflect.Indirect(value).Int())))
 		default:
 			m.Set(field, protoreflect.ValueOf(value.Interface()))
 		}

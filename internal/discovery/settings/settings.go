@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -77,7 +79,7 @@ func (s *Store) SetContract(ctx context.Context, r ChangeRequest, c eligibility.
 	if err := cmp.Or(err, c.Validate()); err != nil {
 		return c, errcode.New(errcode.Invalid, ContractHint, "invalid health contract: %w", err)
 	}
-	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, "contract", eligibility.DefaultContract(), c)
+	return c, putWithAudit(ctx, s.Records, r, engine.KindContract, "contract", eligibility.DefaultContract(), func(old *eligibility.Contract) { *old = c })
 }
 
 // SetPolicy validates and stores a policy. A dangerous policy requires force.
@@ -89,12 +91,35 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
 			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
-	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
+	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(old *policy.Policy) { *old = p })
 }
 
-// putWithAudit stores a service's health contract or policy, together with an audit record of the
-// changed fields. If no valid value was stored before, newValue is compared with defaults.
-func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults, newValue T) error {
+// SetDisruptionBudget changes only the disruption budget in a service's policy. It returns "created",
+// "updated" or "unchanged". With dryRun, it stores nothing.
+func (s *Store) SetDisruptionBudget(ctx context.Context, r ChangeRequest, b override.Budget, dryRun bool) (result string, _ error) {
+	if err := b.Validate(); err != nil {
+		return "", errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
+	}
+	current, _, err := s.Policy(ctx, r.Service) // a corrupt policy must not be reset to the defaults
+	switch {
+	case err != nil:
+		return "", err
+	case reflect.DeepEqual(current.DisruptionBudget, b):
+		return "unchanged", nil
+	case current.DisruptionBudget == override.Budget{}:
+		result = "created"
+	default:
+		result = "updated"
+	}
+	if dryRun {
+		return result, nil
+	}
+	return result, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(p *policy.Policy) { p.DisruptionBudget = b })
+}
+
+// putWithAudit edits a service's health contract or policy, and stores it with an audit record of the
+// changed fields. If no valid value was stored before, it edits defaults.
+func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults T, edit func(*T)) error {
 	oldValue, version, declared, err := records.Get[T](ctx, st, storeKind, r.Service)
 	corrupt := errcode.CodeOf(err) == errcode.NeedsOperator
 	if err != nil && !corrupt {
@@ -103,6 +128,8 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, s
 	if !declared {
 		oldValue = defaults
 	}
+	newValue := oldValue
+	edit(&newValue)
 	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.Author, Kind: auditKind}
 	if change.Changes, err = fieldChanges(oldValue, newValue); err != nil {
 		return err

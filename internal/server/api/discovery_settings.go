@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -101,6 +102,20 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	}
 	out := &fairleadv1.ServicePolicy{}
 	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(effective, out))
+}
+
+func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *connect.Request[fairleadv1.SetDisruptionBudgetRequest]) (*connect.Response[fairleadv1.SetDisruptionBudgetResponse], error) {
+	m := req.Msg
+	var budget override.Budget
+	r, err := settings.ChangeRequest{Service: m.GetService()}, protoToStruct(m.GetBudget(), &budget)
+	if err == nil && !m.GetDryRun() {
+		r, err = a.newChangeRequest(ctx, m.GetService())
+	}
+	if err != nil {
+		return nil, err
+	}
+	result, err := a.settings.SetDisruptionBudget(ctx, r, budget, m.GetDryRun())
+	return respond(&fairleadv1.SetDisruptionBudgetResponse{Result: result}, err)
 }
 
 // withDeployedFields returns p with the protocol and labels of the service, if it is deployed.

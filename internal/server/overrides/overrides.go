@@ -198,13 +198,17 @@ func (m *Manager) Conditions(ctx context.Context, serviceName string) (out alert
 }
 
 func (m *Manager) count(action string, pending bool, err error) {
-	result := "ok"
-	if err != nil {
-		result = cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)))
-	} else if pending {
-		result = "pending"
+	m.requests.WithLabelValues(action, resultLabel(pending, err)).Inc()
+}
+
+func resultLabel(pending bool, err error) string {
+	switch {
+	case err != nil:
+		return cmp.Or(errcode.ReasonOf(err), string(errcode.CodeOf(err)))
+	case pending:
+		return "pending"
 	}
-	m.requests.WithLabelValues(action, result).Inc()
+	return "ok"
 }
 
 // maxAttempts limits how often a change is decided again because its inputs changed before the commit.

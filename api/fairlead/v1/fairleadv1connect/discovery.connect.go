@@ -72,6 +72,9 @@ const (
 	// DiscoveryAPIServiceSetPolicyProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// SetPolicy RPC.
 	DiscoveryAPIServiceSetPolicyProcedure = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
+	// DiscoveryAPIServiceSetDisruptionBudgetProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's SetDisruptionBudget RPC.
+	DiscoveryAPIServiceSetDisruptionBudgetProcedure = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
 	// DiscoveryAPIServiceDecideGuardProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// DecideGuard RPC.
 	DiscoveryAPIServiceDecideGuardProcedure = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
@@ -127,6 +130,8 @@ type DiscoveryAPIServiceClient interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
+	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
+	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -236,6 +241,12 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetPolicy")),
 			connect.WithClientOptions(opts...),
 		),
+		setDisruptionBudget: connect.NewClient[v1.SetDisruptionBudgetRequest, v1.SetDisruptionBudgetResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceSetDisruptionBudgetProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
+			connect.WithClientOptions(opts...),
+		),
 		decideGuard: connect.NewClient[v1.DecideGuardRequest, v1.DecideGuardResponse](
 			httpClient,
 			baseURL+DiscoveryAPIServiceDecideGuardProcedure,
@@ -289,27 +300,28 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 
 // discoveryAPIServiceClient implements DiscoveryAPIServiceClient.
 type discoveryAPIServiceClient struct {
-	listInstances      *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
-	explainInstance    *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
-	listTransitions    *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
-	getContract        *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
-	setContract        *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
-	listProbers        *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
-	listFlaps          *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
-	diffRuntime        *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
-	testContract       *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
-	setStaticService   *connect.Client[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse]
-	listStaticServices *connect.Client[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse]
-	getPolicy          *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
-	setPolicy          *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
-	decideGuard        *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
-	listSubscribers    *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
-	listRouters        *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
-	getPropagation     *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
-	prepareDrill       *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
-	startDrill         *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
-	getDrill           *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
-	stopDrill          *connect.Client[v1.StopDrillRequest, v1.StopDrillResponse]
+	listInstances       *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
+	explainInstance     *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
+	listTransitions     *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
+	getContract         *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
+	setContract         *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
+	listProbers         *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
+	listFlaps           *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
+	diffRuntime         *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
+	testContract        *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
+	setStaticService    *connect.Client[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse]
+	listStaticServices  *connect.Client[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse]
+	getPolicy           *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
+	setPolicy           *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
+	setDisruptionBudget *connect.Client[v1.SetDisruptionBudgetRequest, v1.SetDisruptionBudgetResponse]
+	decideGuard         *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
+	listSubscribers     *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
+	listRouters         *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
+	getPropagation      *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
+	prepareDrill        *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
+	startDrill          *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
+	getDrill            *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
+	stopDrill           *connect.Client[v1.StopDrillRequest, v1.StopDrillResponse]
 }
 
 // ListInstances calls fairlead.v1.DiscoveryAPIService.ListInstances.
@@ -375,6 +387,11 @@ func (c *discoveryAPIServiceClient) GetPolicy(ctx context.Context, req *connect.
 // SetPolicy calls fairlead.v1.DiscoveryAPIService.SetPolicy.
 func (c *discoveryAPIServiceClient) SetPolicy(ctx context.Context, req *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error) {
 	return c.setPolicy.CallUnary(ctx, req)
+}
+
+// SetDisruptionBudget calls fairlead.v1.DiscoveryAPIService.SetDisruptionBudget.
+func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, req *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error) {
+	return c.setDisruptionBudget.CallUnary(ctx, req)
 }
 
 // DecideGuard calls fairlead.v1.DiscoveryAPIService.DecideGuard.
@@ -446,6 +463,8 @@ type DiscoveryAPIServiceHandler interface {
 	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
 	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
+	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
+	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -551,6 +570,12 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetPolicy")),
 		connect.WithHandlerOptions(opts...),
 	)
+	discoveryAPIServiceSetDisruptionBudgetHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceSetDisruptionBudgetProcedure,
+		svc.SetDisruptionBudget,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
+		connect.WithHandlerOptions(opts...),
+	)
 	discoveryAPIServiceDecideGuardHandler := connect.NewUnaryHandler(
 		DiscoveryAPIServiceDecideGuardProcedure,
 		svc.DecideGuard,
@@ -627,6 +652,8 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceGetPolicyHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceSetPolicyProcedure:
 			discoveryAPIServiceSetPolicyHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceSetDisruptionBudgetProcedure:
+			discoveryAPIServiceSetDisruptionBudgetHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceDecideGuardProcedure:
 			discoveryAPIServiceDecideGuardHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListSubscribersProcedure:
@@ -702,6 +729,10 @@ func (UnimplementedDiscoveryAPIServiceHandler) GetPolicy(context.Context, *conne
 
 func (UnimplementedDiscoveryAPIServiceHandler) SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetPolicy is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetDisruptionBudget is not implemented"))
 }
 
 func (UnimplementedDiscoveryAPIServiceHandler) DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error) {

@@ -18,7 +18,7 @@ type EndpointStatus struct {
 	RemoteZone bool
 	// Excluded is set if the service's policy forbids using this ejected instance as a last resort.
 	Excluded bool
-	// Overridden is set if an operator took the instance out of rotation. It is never used.
+	// Overridden is set if an operator took the instance out of rotation, so it gets no requests at all.
 	Overridden bool
 }
 

@@ -112,6 +112,13 @@ func TestReconciler(t *testing.T) {
 			f.Publish(v)
 			f.after(2*delay, "")
 		},
+		"overridden or unhealthy": func(f *fixture) {
+			v := viewOf(1, 2)
+			v.Endpoints[0].Weight, v.Endpoints[0].RemovalReason = 0, view.RemovedByHealth
+			v.Endpoints[1].Weight, v.Endpoints[1].RemovalReason = 0, view.RemovedByOverride
+			f.Publish(v)
+			f.after(moment, "remove 1 2 3")
+		},
 		"new leader with a partial view": func(f *fixture) {
 			f.elect()
 			f.Publish(viewOf(1))

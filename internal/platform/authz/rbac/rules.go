@@ -137,10 +137,11 @@ var rules = map[string]Rule{
 	"ExposureAPIService/Unexpose":      write(DeployServices, "service"),
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
-	"OverrideAPIService/AddOverride":     {OperateServices, ObjectScope, "service", AuditAttempts},
-	"OverrideAPIService/ApproveOverride": {OperateServices, ObjectScope, "service", AuditAttempts},
-	"OverrideAPIService/RemoveOverride":  {OperateServices, ObjectScope, "service", AuditAttempts},
-	"OverrideAPIService/ListOverrides":   {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
+	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 
 	"ResolveService/Resolve":     read(ReadServices, "service"),
 	"RegistryService/Register":   write(DeployServices, "service"),
