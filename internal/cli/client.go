@@ -36,18 +36,19 @@ type client struct {
 	fairleadv1connect.ServiceAPIServiceClient
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
+	fairleadv1connect.OverrideAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
-	overrides fairleadv1connect.OverrideAPIServiceClient
-	secrets   fairleadv1connect.SecretAPIServiceClient
-	jobs      fairleadv1connect.JobAPIServiceClient
-	queues    fairleadv1connect.QueueAPIServiceClient
-	admin     fairleadv1connect.AdminAPIServiceClient
-	registry  fairleadv1connect.RegistryServiceClient
-	identity  fairleadv1connect.IdentityServiceClient
-	bindings  fairleadv1connect.BindingAPIServiceClient
-	resolve   fairleadv1connect.ResolveServiceClient
-	close     func()
+	audit    fairleadv1connect.AuditAPIServiceClient
+	secrets  fairleadv1connect.SecretAPIServiceClient
+	jobs     fairleadv1connect.JobAPIServiceClient
+	queues   fairleadv1connect.QueueAPIServiceClient
+	admin    fairleadv1connect.AdminAPIServiceClient
+	registry fairleadv1connect.RegistryServiceClient
+	identity fairleadv1connect.IdentityServiceClient
+	bindings fairleadv1connect.BindingAPIServiceClient
+	resolve  fairleadv1connect.ResolveServiceClient
+	close    func()
 }
 
 // dial connects to --api if it is set. Otherwise it tries the socket in the data directory and then
@@ -120,13 +121,14 @@ func (inv *invocation) newClient(t *http.Transport, baseURL string) *client {
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
+		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
-		overrides:                 fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
+		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -40,7 +40,7 @@ func (cmd *overrideAddCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.overrides.AddOverride(c.ctx, connect.NewRequest(&fairleadv1.AddOverrideRequest{
+	resp, err := cl.AddOverride(c.ctx, connect.NewRequest(&fairleadv1.AddOverrideRequest{
 		Service: service, Instance: instance, Duration: durationpb.New(cmd.For), Reason: cmd.Reason, ExceedBudget: cmd.ExceedBudget,
 	}))
 	if err != nil {
@@ -78,7 +78,7 @@ func (cmd *overrideApproveCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return callAndPrint(c, cl.overrides.ApproveOverride, &fairleadv1.ApproveOverrideRequest{Service: service, Override: name}, func(m *fairleadv1.ApproveOverrideResponse) {
+	return callAndPrint(c, cl.ApproveOverride, &fairleadv1.ApproveOverrideRequest{Service: service, Override: name}, func(m *fairleadv1.ApproveOverrideResponse) {
 		printOverride(c.out, m.GetOverride(), m.GetBudget())
 	})
 }
@@ -90,7 +90,7 @@ func (cmd *overrideRemoveCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return callAndPrint(c, cl.overrides.RemoveOverride, &fairleadv1.RemoveOverrideRequest{Service: service, Override: name}, func(m *fairleadv1.RemoveOverrideResponse) {
+	return callAndPrint(c, cl.RemoveOverride, &fairleadv1.RemoveOverrideRequest{Service: service, Override: name}, func(m *fairleadv1.RemoveOverrideResponse) {
 		for _, o := range m.GetRemoved() {
 			if o.GetPending() {
 				c.out.line("Removed the request to override %s/%s.", service, o.GetTarget())
@@ -106,7 +106,7 @@ type overrideListCmd struct {
 }
 
 func (cmd *overrideListCmd) Run(c *invocation, cl *client) error {
-	return callAndPrint(c, cl.overrides.ListOverrides, &fairleadv1.ListOverridesRequest{Service: cmd.Name}, func(m *fairleadv1.ListOverridesResponse) {
+	return callAndPrint(c, cl.ListOverrides, &fairleadv1.ListOverridesRequest{Service: cmd.Name}, func(m *fairleadv1.ListOverridesResponse) {
 		if len(m.GetOverrides()) == 0 {
 			c.out.line("No overrides.")
 			return
