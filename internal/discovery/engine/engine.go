@@ -374,13 +374,16 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
 	s, ok := t.eval.Status(row.NumericID)
+	_, overridden := t.overrides.lookup(row)
 	switch {
+	case overridden || ok && s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
+		return Readiness{EverReady: s.EverReady, Overridden: true, Reason: "an operator took it out of rotation"}
 	case !ok:
 		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}
 	case s.Verdict.InRotation() && s.Rule != eligibility.Starting:
 		return Readiness{Ready: true, EverReady: s.EverReady, HealthUnknown: s.Verdict == view.Unknown}
 	}
-	return Readiness{EverReady: s.EverReady, Overridden: s.Rule == eligibility.OperatorEjected, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
+	return Readiness{EverReady: s.EverReady, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
 }
 
 // Changed returns a channel that is closed at the next verdict change, published route change or
