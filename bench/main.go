@@ -51,6 +51,7 @@ var benchmarks = []benchmark{
 	{"kubewithdraw", "an EndpointSlice change to a client's acknowledgement", benchKubeWithdrawal},
 	{"kubesync", "initial sync of a Kubernetes cluster compared with an informer", benchKubeSync},
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},
+	{"audit", "cost of authorization and audit records for a mutation", benchAudit},
 	{"commits", "store commit throughput", benchStoreCommits},
 }
 
