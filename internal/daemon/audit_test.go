@@ -51,8 +51,8 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"DeleteSource", `{"name": "k", "force": true}`, "source"},
 	{"DeployJob", `{"job": "report", "spec": {"template": {"command": ["sleep", "600"]}, "schedule": {"cron": "0 0 1 1 *"}}}`, "job"},
 	{"SuspendJob", `{"job": "report", "suspend": true}`, "job"},
-	{"RunJob", `{"job": "report", "env": {"A": "hunter2"}}`, "run"},
-	{"CancelRun", `{"run": "report-00001"}`, "run"},
+	{"RunJob", `{"job": "report", "env": {"A": "hunter2"}}`, "job-run"},
+	{"CancelRun", `{"run": "report-00001"}`, "job-run"},
 	{"DeleteJob", `{"job": "report"}`, "job"},
 	{"CreateQueue", `{"name": "q"}`, "queue"},
 	{"UpdateQueue", `{"name": "q", "settings": {"maxAttempts": 2}}`, "queue"},
@@ -109,6 +109,7 @@ func (w auditWatcher) want(action, actor, kind string) audit.Record {
 func TestAudit_TwoReplicas(t *testing.T) {
 	t.Parallel()
 	opts := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t), MinReady: 100 * time.Millisecond}
+	opts.SecretKey.File = filepath.Join(t.TempDir(), "secret.key")
 	c := &authzCluster{t: t, data: tempDataDir(t), address: map[string]string{}}
 	leader := run(t, controlRunner(opts), tempDataDir(t))
 	c.address["leader"] = leader.waitFor(controlLine)[1]
