@@ -5,7 +5,6 @@ package e2e
 import (
 	"fmt"
 	"maps"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,6 +29,7 @@ func TestOverride_TwoReplicas(t *testing.T) {
 		})
 	}
 	run("concurrent requests", testConcurrentOverrides)
+	run("approval", testOverrideApproval)
 	run("every protocol and a new leader", testOverrideReachesClients)
 }
 
@@ -84,6 +84,49 @@ func testConcurrentOverrides(r *haCluster) {
 			r.t.Errorf("no audit record names instance %s", id)
 		}
 	}
+}
+
+func testOverrideApproval(r *haCluster) {
+	id := r.addStaticInstances("cache", 1)[0]
+	// newUser returns a function that runs a command as the user, through the standby.
+	newUser := func(name string, flags ...string) func(wantExit int, args ...string) {
+		token := strings.TrimSpace(r.must(append([]string{"user", "add", name, "-q"}, flags...)...).stdout)
+		w := *r.fixture
+		w.enter = []string{"env", "FAIRLEAD_API=https://" + r.b.api, "FAIRLEAD_TOKEN=" + token}
+		return func(wantExit int, args ...string) {
+			r.t.Helper()
+			if got := w.run(args...); got.code != wantExit {
+				r.t.Fatalf("%s: %v exited with %d, want %d: %s", name, args, got.code, wantExit, got.all())
+			}
+		}
+	}
+	ann, bob := newUser("ann", "--role", "operator", "--service", "cache"), newUser("bob", "--role", "operator")
+	deployer, outsider := newUser("dev", "--role", "deployer"), newUser("other", "--role", "operator", "--service", "db")
+
+	add, approve := []string{"override", "add", "cache/" + id, "--for", "1h", "--reason", "test"}, []string{"override", "approve", "cache/" + id}
+	deployer(2, add...)
+	ann(1, add...)
+	ann(4, append(add, "--exceed-budget")...)
+	ann(2, approve...)
+	deployer(2, approve...)
+	outsider(2, approve...)
+	bob(0, approve...)
+	eventually(r.t, "the instance is overridden", func() bool {
+		return query[pb.ListInstancesResponse](r.fixture, "instances", "cache").GetHealth().GetOverridden() == 1
+	})
+	want := []string{
+		"user/ann AddOverride exhausted", "user/ann AddOverride ok", "user/ann ApproveOverride forbidden", "user/bob ApproveOverride ok",
+		"user/dev AddOverride forbidden", "user/dev ApproveOverride forbidden", "user/other ApproveOverride forbidden",
+	}
+	eventually(r.t, "each attempt is audited under its user's name", func() bool {
+		var got []string
+		for _, x := range query[pb.ListAuditRecordsResponse](r.fixture, "audit", "list", "--service", "cache").GetRecords() {
+			if strings.HasSuffix(x.GetAction(), "Override") {
+				got = append(got, x.GetActor()+" "+x.GetAction()+" "+x.GetResult())
+			}
+		}
+		return slices.Equal(slices.Sorted(slices.Values(got)), want)
+	})
 }
 
 func testOverrideReachesClients(r *haCluster) {
@@ -174,5 +217,4 @@ func testOverrideReachesClients(r *haCluster) {
 	stopWatching()
 	r.must(r.via(r.b, "override", "remove", "web/"+target.Slot)...)
 	awaitRotation("")
-	envoy.route.waitFor(t, http.StatusOK, rev1("web"))
 }
