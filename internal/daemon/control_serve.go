@@ -60,7 +60,8 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
 	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
 	auditor := api.Auditor{Recorder: c.audit}
-	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, Authenticate: c.api.Users.Authenticator.Authenticate, OnDenied: auditor.OnRejected}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
+	guard.Authenticate = c.api.Users.Authenticator.Authenticate
 	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
 		grpc.Creds(identity.ServerCredentials(c.revoked)),
 		grpc.ChainUnaryInterceptor(guard.Unary, auditor.Unary, validate.Unary),

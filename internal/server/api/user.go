@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -135,6 +136,7 @@ func (a *userAPI) Login(ctx context.Context, req *connect.Request[pb.LoginReques
 	if err != nil {
 		return nil, err
 	}
+	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(identity.User, login.User) })
 	issued, err := a.users.StartSession(ctx, login)
 	return respond(&pb.LoginResponse{Issued: a.issuedProto(issued)}, err)
 }

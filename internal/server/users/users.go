@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -247,6 +248,7 @@ func (s *Service) RevokeToken(ctx context.Context, name, id string) error {
 
 func (s *Service) newToken(ctx context.Context, user string, ttl time.Duration) Issued {
 	secret, now := identity.NewUserToken(s.ca.Fingerprint()), time.Now().UTC()
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = user + "/" + secret.ID() })
 	return Issued{User: user, Secret: secret, Token: Token{
 		ID: secret.ID(), SecretHash: secret.Hash(), CreatedBy: identity.PeerFromContext(ctx).ID.Name, CreatedAt: now, ExpiresAt: now.Add(ttl),
 	}}
