@@ -63,10 +63,10 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"PurgeQueue", `{"queue": "q", "all": true}`, "queue"},
 	{"DeleteQueue", `{"name": "q", "force": true}`, "queue"},
 	{"CreateToken", `{"role": "host"}`, "token"},
-	{"CreateUser", `{"name": "bob", "grants": [{"role": "viewer"}]}`, "user"},
-	{"UpdateUser", `{"name": "bob", "grants": [{"role": "deployer"}]}`, "user"},
-	{"CreateUserToken", `{"user": "bob"}`, "user"},
-	{"DeleteUser", `{"name": "bob"}`, "user"},
+	{"CreateUser", `{"name": "bob", "grants": [{"role": "viewer"}]}`, "authentication"},
+	{"UpdateUser", `{"name": "bob", "grants": [{"role": "deployer"}]}`, "authentication"},
+	{"CreateUserToken", `{"user": "bob"}`, "authentication"},
+	{"DeleteUser", `{"name": "bob"}`, "authentication"},
 	{"SetBinding", `{"name": "b", "spec": {"awsRole": "arn:aws:iam::123456789012:role/b", "service": "b"}}`, "binding"},
 	{"DeleteBinding", `{"name": "b"}`, "binding"},
 	{"RevokeIdentity", `{"role": "caller", "name": "old"}`, "revoked"},
@@ -155,7 +155,7 @@ func TestAudit_TwoReplicas(t *testing.T) {
 	admin := c.client("operator/ann")
 	for _, call := range auditedCalls {
 		replica := "control"
-		if strings.Contains(rpcPath(call.method), "JobAPIService") {
+		if strings.Contains(rpcPath(call.method), "JobAPIService") || strings.Contains(call.request, "pool") {
 			replica = "leader" // a standby does not forward these
 		}
 		if s := admin.open(replica, call.method, call.request); s.wait() != codes.OK {

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -132,12 +131,7 @@ func (a *userAPI) GetLoginParameters(ctx context.Context, _ *connect.Request[pb.
 }
 
 func (a *userAPI) Login(ctx context.Context, req *connect.Request[pb.LoginRequest]) (*connect.Response[pb.LoginResponse], error) {
-	login, err := a.users.VerifyLogin(ctx, req.Msg.GetIdToken())
-	if err != nil {
-		return nil, err
-	}
-	audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Actor(identity.User, login.User) })
-	issued, err := a.users.StartSession(ctx, login)
+	issued, err := a.users.Login(ctx, req.Msg.GetIdToken())
 	return respond(&pb.LoginResponse{Issued: a.issuedProto(issued)}, err)
 }
 

@@ -137,6 +137,7 @@ func (s *Service) Create(ctx context.Context, name string, grants rbac.Grants, t
 		return Issued{}, err
 	}
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	var tx records.Tx
 	tx.Put(kind, userPrefix+name, 0, User{Name: name, Grants: grants, Tokens: []Token{issued.Token}})
 	for _, operator := range slices.Compact([]string{name, replacementSuffix.ReplaceAllString(name, "")}) {
@@ -220,6 +221,7 @@ func (s *Service) CreateToken(ctx context.Context, name, description string, ttl
 	}
 	issued := s.newToken(ctx, name, cmp.Or(ttl, defaultTokenTTL))
 	issued.Description = description
+	audit.Annotate(ctx, func(r *audit.Record) { r.Object = name + "/" + issued.ID })
 	if caller := identity.PeerFromContext(ctx); caller.User != nil && caller.ID.Name == name && issued.ExpiresAt.After(caller.NotAfter) {
 		return Issued{}, withReason(ReasonLifetimeExceeded, errcode.New(errcode.Forbidden, "use a shorter --expires, or ask another admin",
 			"a token that you create for yourself cannot outlive your current one, which expires at %s", formatTime(caller.NotAfter)))
@@ -248,7 +250,6 @@ func (s *Service) RevokeToken(ctx context.Context, name, id string) error {
 
 func (s *Service) newToken(ctx context.Context, user string, ttl time.Duration) Issued {
 	secret, now := identity.NewUserToken(s.ca.Fingerprint()), time.Now().UTC()
-	audit.Annotate(ctx, func(r *audit.Record) { r.Object = user + "/" + secret.ID() })
 	return Issued{User: user, Secret: secret, Token: Token{
 		ID: secret.ID(), SecretHash: secret.Hash(), CreatedBy: identity.PeerFromContext(ctx).ID.Name, CreatedAt: now, ExpiresAt: now.Add(ttl),
 	}}
@@ -303,6 +304,7 @@ func update[T any](ctx context.Context, s *Service, name string, change func(*T)
 			return err
 		}
 		var tx records.Tx
+		tx.Essential = true // users must be able to log in and revoke tokens while the disk is full
 		if value == nil {
 			tx.Delete(kind, name, version)
 		} else {
