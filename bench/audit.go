@@ -23,8 +23,16 @@ const maxAuditOverhead = 0.10
 // mutationTarget is a control plane, and a client that is connected to it over TLS.
 type mutationTarget struct {
 	*fleet
-	http    *http.Client
-	options []connect.ClientOption
+	http          *http.Client
+	authorization string // empty to act as the operator
+}
+
+// Do implements connect.HTTPClient.
+func (t *mutationTarget) Do(r *http.Request) (*http.Response, error) {
+	if t.authorization != "" {
+		r.Header.Set("Authorization", t.authorization)
+	}
+	return t.http.Do(r)
 }
 
 // auditedMutations make one commit each and start no further work, so they show the largest overhead.
@@ -33,12 +41,12 @@ var auditedMutations = []struct {
 	call func(ctx context.Context, t *mutationTarget, i int) error
 }{
 	{"SetSecret", func(ctx context.Context, t *mutationTarget, i int) error {
-		client := fairleadv1connect.NewSecretAPIServiceClient(t.http, "https://"+t.api, t.options...)
+		client := fairleadv1connect.NewSecretAPIServiceClient(t, "https://"+t.api)
 		_, err := client.SetSecret(ctx, connect.NewRequest(&pb.SetSecretRequest{Name: fmt.Sprint("bench-", i%20), Values: map[string][]byte{"key": fmt.Append(nil, i)}}))
 		return err
 	}},
 	{"PublishTasks", func(ctx context.Context, t *mutationTarget, i int) error {
-		client := fairleadv1connect.NewQueueAPIServiceClient(t.http, "https://"+t.api, t.options...)
+		client := fairleadv1connect.NewQueueAPIServiceClient(t, "https://"+t.api)
 		_, err := client.PublishTasks(ctx, connect.NewRequest(&pb.PublishTasksRequest{Queue: "bench-queue", Payloads: []string{strconv.Itoa(i)}}))
 		return err
 	}},
@@ -57,7 +65,7 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 	}
 	var targets [2]*mutationTarget // the baseline, then the binary under test
 	for i, path := range []string{baseline, program} {
-		if targets[i], err = b.startMutationTarget(ctx, path); err != nil {
+		if targets[i], err = b.startMutationTarget(ctx, path, path == program); err != nil {
 			return nil, err
 		}
 		defer targets[i].stop()
@@ -100,11 +108,11 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 		t.addResult(fmt.Sprintf("%s, commits for %d calls", m.name, n), fmt.Sprintf("%d against %d", commits[1], commits[0]), "none added to a call", commits[1] <= commits[0]+sealing)
 	}
 	return &section{tables: []table{t}, notes: []string{
-		"One client alternates between two control planes on SQLite, over TLS. `FAIRLEAD_BASELINE` names the other binary, which is built from commit 31a60825. Sealing adds two background commits per 1,000 records.",
+		"One client alternates between two control planes on SQLite, over TLS: as a deployer with a scope and a token, and with the baseline's operator certificate. `FAIRLEAD_BASELINE` names the other binary, which is built from commit 31a60825. Sealing adds two background commits per 1,000 records.",
 	}}, nil
 }
 
-func (b *bench) startMutationTarget(ctx context.Context, program string) (_ *mutationTarget, err error) {
+func (b *bench) startMutationTarget(ctx context.Context, program string, asUser bool) (_ *mutationTarget, err error) {
 	free, err := freeAddresses(2)
 	if err != nil {
 		return nil, err
@@ -124,6 +132,14 @@ func (b *bench) startMutationTarget(ctx context.Context, program string) (_ *mut
 	config, err := identity.OperatorTLS(t.data)
 	if err != nil {
 		return nil, err
+	}
+	if asUser {
+		admin := fairleadv1connect.NewUserAPIServiceClient(t.apiClient(), "http://api")
+		user, err := admin.CreateUser(ctx, connect.NewRequest(&pb.CreateUserRequest{Name: "bench-user", Grants: []*pb.RoleGrant{{Role: "deployer", Services: []string{"bench-*"}}}}))
+		if err != nil {
+			return nil, err
+		}
+		t.authorization = "Bearer " + user.Msg.GetIssued().GetToken()
 	}
 	t.http = &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
 	_, err = t.runCLI(ctx, "queue", "create", "bench-queue")

@@ -47,6 +47,7 @@ type client struct {
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
 	bindings fairleadv1connect.BindingAPIServiceClient
+	ca       fairleadv1connect.CAAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
 	users    fairleadv1connect.UserAPIServiceClient
 	login    fairleadv1connect.LoginServiceClient
@@ -147,6 +148,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
+		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),

@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptrace"
 	"os"
 	"path/filepath"
 	"slices"
@@ -61,6 +63,10 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"PurgeQueue", `{"queue": "q", "all": true}`, "queue"},
 	{"DeleteQueue", `{"name": "q", "force": true}`, "queue"},
 	{"CreateToken", `{"role": "host"}`, "token"},
+	{"CreateUser", `{"name": "bob", "grants": [{"role": "viewer"}]}`, "authentication"},
+	{"UpdateUser", `{"name": "bob", "grants": [{"role": "deployer"}]}`, "authentication"},
+	{"CreateUserToken", `{"user": "bob"}`, "authentication"},
+	{"DeleteUser", `{"name": "bob"}`, "authentication"},
 	{"SetBinding", `{"name": "b", "spec": {"awsRole": "arn:aws:iam::123456789012:role/b", "service": "b"}}`, "binding"},
 	{"DeleteBinding", `{"name": "b"}`, "binding"},
 	{"RevokeIdentity", `{"role": "caller", "name": "old"}`, "revoked"},
@@ -106,6 +112,19 @@ func (w auditWatcher) want(action, actor, kind string) audit.Record {
 	return r
 }
 
+// postAsUser calls the standby with a bearer token and a forged address, and returns the real address.
+func (w auditWatcher) postAsUser(token, method, request string) (from string) {
+	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) { from = info.Conn.LocalAddr().String() }}
+	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(w.t.Context(), trace), http.MethodPost,
+		"https://"+w.address["control"]+rpcPath(method), strings.NewReader(request))
+	w.check(err)
+	req.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + token}, "Fairlead-Client-Address": {"forged"}}
+	resp, err := (&http.Transport{TLSClientConfig: w.client("anonymous").tls, DisableKeepAlives: true}).RoundTrip(req)
+	w.check(err)
+	w.check(resp.Body.Close())
+	return from
+}
+
 func TestAudit_TwoReplicas(t *testing.T) {
 	t.Parallel()
 	opts := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t), MinReady: 100 * time.Millisecond}
@@ -136,7 +155,7 @@ func TestAudit_TwoReplicas(t *testing.T) {
 	admin := c.client("operator/ann")
 	for _, call := range auditedCalls {
 		replica := "control"
-		if strings.Contains(rpcPath(call.method), "JobAPIService") {
+		if strings.Contains(rpcPath(call.method), "JobAPIService") || strings.Contains(call.request, "pool") {
 			replica = "leader" // a standby does not forward these
 		}
 		if s := admin.open(replica, call.method, call.request); s.wait() != codes.OK {
@@ -154,6 +173,16 @@ func TestAudit_TwoReplicas(t *testing.T) {
 	if r, _ := w.next("CreateQueue"); r.Address != "local" {
 		t.Errorf("a call through the standby's socket came from %q", r.Address)
 	}
+	// A user's call is recorded once, by the leader, with the address that the standby saw.
+	token := c.cli("user", "add", "oncall", "--role", "operator")
+	created, _ := w.next("CreateUser")
+	from := w.postAsUser(token, "CreateQueue", `{"name": "oncall"}`)
+	if r := w.want("CreateQueue", "user/oncall", "queue"); r.Address != from || created.Object != "oncall/"+r.Credential {
+		t.Errorf("record = %+v, want the address %s and the token %s", r, from, created.Object)
+	}
+	w.postAsUser(token, "CreateToken", `{}`)
+	w.postAsUser("forged", "ListServices", `{}`)
+	wantContains(t, c.cli("audit", "list", "--limit", "20"), "forbidden (PermissionDenied)", "unauthenticated (TokenInvalid)")
 	issueCaller(t, c.data, "batch")
 	w.next("IssueCaller")
 	caller := c.client("caller/batch")

@@ -185,6 +185,10 @@ var rules = map[string]Rule{
 	"UserAPIService/SetOIDCGroup":       writeCluster(ManageUsers),
 	"UserAPIService/WhoAmI":             {Permission: ReadCluster, Scope: AnyScope},
 	"UserAPIService/Logout":             {Permission: ReadCluster, Scope: AnyScope, Audit: AuditCalls},
+	"CAAPIService/GetCAStatus":    readCluster(ManageIdentities),
+	"CAAPIService/RotateCA":       writeCluster(ManageIdentities),
+	"CAAPIService/RetireCA":       writeCluster(ManageIdentities),
+	"CAAPIService/GetTrustBundle": {Permission: ReadServices, Scope: AnyScope},
 
 	"BindingAPIService/SetBinding":    writeCluster(ManageIdentities),
 	"BindingAPIService/DeleteBinding": writeCluster(ManageIdentities),
