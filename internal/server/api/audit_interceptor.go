@@ -23,7 +23,6 @@ import (
 // not audited.
 var internalAuditRules = map[string]rbac.Rule{
 	fairleadv1connect.IdentityServiceJoinProcedure:           {Audit: rbac.AuditCalls},
-	fairleadv1connect.LoginServiceLoginProcedure:             {Audit: rbac.AuditCalls},
 	fairleadv1connect.AttestationServiceAttestProcedure:      {Audit: rbac.AuditCalls},
 	fairleadv1connect.LoginServiceLoginProcedure:             {Audit: rbac.AuditCalls},
 	fairleadv1connect.HostControlServiceFetchSecretProcedure: {Audit: rbac.AuditAttempts, Field: "name"},
@@ -88,11 +87,7 @@ func describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
 		if rule.Field == "run" && job.IsRunName(r.Service) {
 			r.Service, r.Object = job.JobOf(r.Service), r.Service
 		}
-<<<<<<< HEAD
-		for _, field := range []string{"instance", "override", "name", "user", "group"} {
-=======
-		for _, field := range []string{"instance", "name", "id", "user", "group"} {
->>>>>>> login
+		for _, field := range []string{"instance", "override", "name", "id", "user", "group"} {
 			if field != rule.Field {
 				r.Object = cmp.Or(r.Object, stringField(m, field))
 			}
