@@ -78,11 +78,13 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 	for _, m := range auditedMutations {
 		var latencies [2][]time.Duration
 		var commits [2]int
+		var cpu [2]time.Duration
 		const warmUp = 20
 		for i := -warmUp; i < n; i++ {
 			for j := range targets {
 				k := (i + j) & 1 // alternates the order
 				if i == 0 {
+					cpu[k], _ = processCPU(targets[k].pid()) // an error recurs below
 					if commits[k], err = targets[k].commits(ctx); err != nil {
 						return nil, err
 					}
@@ -99,11 +101,16 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 			if err != nil {
 				return nil, err
 			}
-			commits[k] = total - commits[k]
+			used, err := processCPU(target.pid())
+			if err != nil {
+				return nil, err
+			}
+			commits[k], cpu[k] = total-commits[k], (used-cpu[k])/time.Duration(n)
 		}
 		before, after := percentile(latencies[0][warmUp:], 0.5), percentile(latencies[1][warmUp:], 0.5)
 		overhead := float64(after)/float64(before) - 1
 		t.addResult(m.name+", median latency", fmt.Sprintf("%.2f ms against %.2f ms (%+.1f%%)", millis(after), millis(before), 100*overhead), "≤ +10%", overhead <= maxAuditOverhead)
+		t.addRow(m.name+", server CPU per call, with sealing", fmt.Sprintf("%.2f ms against %.2f ms", millis(cpu[1]), millis(cpu[0])), "", "")
 		sealing := 2 * (n/1000 + 1)
 		t.addResult(fmt.Sprintf("%s, commits for %d calls", m.name, n), fmt.Sprintf("%d against %d", commits[1], commits[0]), "none added to a call", commits[1] <= commits[0]+sealing)
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
@@ -174,7 +175,11 @@ func TestAudit_TwoReplicas(t *testing.T) {
 		t.Errorf("a call through the standby's socket came from %q", r.Address)
 	}
 	// A user's call is recorded once, by the leader, with the address that the standby saw.
-	token := c.cli("user", "add", "oncall", "--role", "operator")
+	var user struct{ Issued struct{ Token string } }
+	response := admin.open("control", "CreateUser", `{"name": "oncall", "grants": [{"role": "operator"}]}`)
+	response.next()
+	c.check(json.Unmarshal([]byte(protojson.Format(response.response)), &user))
+	token := user.Issued.Token
 	created, _ := w.next("CreateUser")
 	from := w.postAsUser(token, "CreateQueue", `{"name": "oncall"}`)
 	if r := w.want("CreateQueue", "user/oncall", "queue"); r.Address != from || created.Object != "oncall/"+r.Credential {
