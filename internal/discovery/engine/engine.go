@@ -280,6 +280,7 @@ func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 	selfReports, findings, declared := t.describeSelfReports(name), t.signalWarnings(name), t.settings.baseContract(name).Profile
 	for i := range all {
 		all[i].Explanation.Signals = t.appendProberInfo(all[i].ID, name, all[i].Explanation.Signals)
+		all[i].Explanation.Reason = t.overrides.explain(all[i].Instance, all[i].Rule, all[i].Explanation.Reason)
 	}
 	t.mu.Unlock()
 	out := make([]InstanceStatus, len(all))
@@ -358,7 +359,10 @@ type Readiness struct {
 	EverReady bool
 	// HealthUnknown is true if there is no recent evidence.
 	HealthUnknown bool
-	Reason        string // set unless Ready
+	// Overridden is true if an operator keeps the instance out of rotation, so that it has no verdict
+	// on its health.
+	Overridden bool
+	Reason     string // set unless Ready
 }
 
 // Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
@@ -375,7 +379,10 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
 	s, ok := t.eval.Status(row.NumericID)
+	_, overridden := t.overrides.lookup(row)
 	switch {
+	case overridden || ok && s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
+		return Readiness{EverReady: s.EverReady, Overridden: true, Reason: "an operator took it out of rotation"}
 	case !ok:
 		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}
 	case s.Verdict.InRotation() && s.Rule != eligibility.Starting:

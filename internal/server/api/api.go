@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -143,6 +144,8 @@ func authenticatedName(ctx context.Context) string { return identity.PeerFromCon
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
+	// OverridesChanged applies the stored overrides without waiting for the next tick.
+	OverridesChanged()
 	// SignalMismatches compares the health signals that a service declares with those received.
 	SignalMismatches(service string) []engine.SignalMismatch
 	// Traffic returns the recent traffic of a service's revisions.
@@ -200,6 +203,7 @@ type API struct {
 	Workloads     *WorkloadAPI
 	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
+	Overrides     *overrides.Manager
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -261,6 +265,7 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
@@ -269,6 +274,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
+		overrides: a.Overrides,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -313,6 +319,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
+	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))

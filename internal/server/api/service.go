@@ -32,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
@@ -51,6 +52,7 @@ type serviceAPI struct {
 	health    *healthReader
 	access    *accessReader
 	sinks     *sinks.Manager
+	overrides *overrides.Manager
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.

@@ -124,6 +124,11 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceRetireHostProcedure:          false,
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
+
+	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
+	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
+	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,
+	fairleadv1connect.OverrideAPIServiceRemoveOverrideProcedure:       false,
 }
 
 // Wrap returns a handler that forwards leader-only requests while this replica is a standby. It

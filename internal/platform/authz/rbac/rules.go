@@ -140,6 +140,12 @@ var rules = map[string]Rule{
 	"ExposureAPIService/Unexpose":      write(DeployServices, "service"),
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
+	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},
+	"OverrideAPIService/ListOverrides":        {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
+
 	"ResolveService/Resolve":     read(ReadServices, "service"),
 	"RegistryService/Register":   write(DeployServices, "service"),
 	"RegistryService/RenewLease": {Permission: DeployServices, Scope: AnyScope},
