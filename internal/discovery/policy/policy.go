@@ -1,5 +1,5 @@
 // Package policy defines a service's discovery policy: its owner, labels, protocol, zone preference,
-// minimum healthy fraction, slow start and allowed callers.
+// minimum healthy fraction, slow start, allowed callers and disruption budget.
 package policy
 
 import (
@@ -12,6 +12,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/override"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -32,9 +34,11 @@ type Policy struct {
 	Guard    FractionGuard     `json:"guard"` // protects against ejecting too many instances
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
-	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns. An empty list
-	// allows all callers.
+	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns, or "*" for
+	// everyone. If it is empty, the region's [authz.Mode] applies.
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
+	// DisruptionBudget limits how many instances may be unavailable after an override.
+	DisruptionBudget override.Budget `json:"disruptionBudget,omitzero"`
 }
 
 // FractionGuard configures what happens when too few of a service's instances are healthy.
@@ -50,7 +54,7 @@ type Ramp struct {
 	Steps []float64 `json:"steps,omitempty"`
 }
 
-// DefaultPolicy returns the policy for services that declare none. It allows all callers.
+// DefaultPolicy returns the policy for services that declare none.
 func DefaultPolicy() Policy {
 	return Policy{Protocol: view.HTTP, Zones: PreferZone, Guard: FractionGuard{Fraction: 0.5, Mode: assemble.ServeAll}}
 }
@@ -105,7 +109,7 @@ func (p Policy) Validate() error {
 		}
 	}
 	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, naming.CheckLabels(p.Labels))
+	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate())
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
@@ -119,7 +123,7 @@ func (p Policy) Validate() error {
 		if n, workload, has := strings.Cut(name, "/"); has && role == "agent" && validCallerName(workload) {
 			name = n // one workload of the agent's machine
 		}
-		rejectIf(!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s", c, strings.Join(CallerRoles(), ", "))
+		rejectIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)), "allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, where ROLE is one of %s, or * for everyone", c, strings.Join(CallerRoles(), ", "))
 		rejectIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
 	}
 	return errors.Join(errs...)
