@@ -39,10 +39,10 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"Deploy", `{"service": "web", "instances": 1, "template": {"kind": "pool", "queue": "work", "command": ["sleep", "600"], "env": {"A": "hunter2"}, "secrets": [{"name": "db", "key": "pw", "env": "PW"}]}}`, "desired"},
 	{"ScaleService", `{"service": "web", "instances": 2}`, "desired"},
 	{"RestartService", `{"service": "web"}`, "desired"},
-	{"PauseService", `{"service": "web"}`, "desired"},
-	{"ResumeService", `{"service": "web"}`, "desired"},
 	{"SetStaticService", `{"service": "pay", "endpoints": [{"address": "127.0.0.1:9"}]}`, "static"},
 	{"Deploy", `{"service": "shop", "instances": 1, "template": {"command": ["sleep", "600"]}}`, "desired"},
+	{"PauseService", `{"service": "shop"}`, "desired"},
+	{"ResumeService", `{"service": "shop"}`, "desired"},
 	{"SetContract", `{"service": "shop", "contract": {"recoveryPeriod": 100}}`, "contract"},
 	{"SetPolicy", `{"service": "shop", "policy": {"owner": "team"}}`, "policy"},
 	{"Expose", `{"service": "pay"}`, "exposure"},
@@ -218,11 +218,14 @@ func TestAudit_TwoReplicas(t *testing.T) {
 	}
 
 	// The log survives a change of leader, and the deletion of the service.
-	wantContains(t, c.cli("audit", "verify"), "intact", "Segments verified: 1")
+	sealed := func() bool {
+		code, out, _ := fairlead(t, c.data, "audit", "verify")
+		return code == 0 && strings.Contains(out, "sealed:    0")
+	}
+	c.await("the first leader has sealed the records", sealed)
 	c.check(errors.Join(host.stop(), leader.stop()))
-	standby.waitFor("this replica is now the leader")
-	c.cli("queue", "create", "after")
-	wantContains(t, c.cli("audit", "verify"), "intact", "Segments verified: 2")
+	c.cli("token", "create", "--role", "host")
+	c.await("the second leader has sealed the records", sealed)
 	wantContains(t, c.cli("audit", "list", "--service", "web", "--since", "1d"), "Deploy", "DeleteService")
 	wantContains(t, c.cli("audit", "list", "--actor", "h2"), "FetchSecret", string(errcode.Forbidden))
 	if got := c.cli("audit", "list", "--actor", "caller/batch"); strings.Count(got, "Register ") != 1 || !strings.Contains(got, "forbidden") {
