@@ -36,6 +36,7 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
+		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks
@@ -63,6 +64,7 @@ var rpcAccess = []struct {
 	{methods: "LoadItem StoreItem DeleteItem ListItems AcquireLock ReleaseLock", control: "gateway"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
+	{methods: "GetDefaultAccess SetDefaultAccess AllowCallers", control: "operator"},
 	{methods: "ReportMerged", control: "relay"},
 	{methods: "Resolve", control: "operator agent caller service"},
 	{methods: "Register RenewLease Deregister", control: "operator caller service"},

@@ -39,6 +39,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
@@ -48,6 +49,8 @@ import (
 
 // controlRole runs a control-plane replica.
 type controlRole struct {
+	unlisted defaultaccess.Observer
+
 	p           *process
 	opts        options.ControlPlane
 	ca          *identity.CA

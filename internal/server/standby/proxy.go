@@ -94,6 +94,9 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.DiscoveryAPIServiceSetContractProcedure:     false,
 	fairleadv1connect.DiscoveryAPIServiceGetPolicyProcedure:       false,
 	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
+	fairleadv1connect.CallerAPIServiceGetDefaultAccessProcedure:   false,
+	fairleadv1connect.CallerAPIServiceSetDefaultAccessProcedure:   false,
+	fairleadv1connect.CallerAPIServiceAllowCallersProcedure:       false,
 	fairleadv1connect.ExposureAPIServiceExposeProcedure:           false,
 	fairleadv1connect.ExposureAPIServiceUnexposeProcedure:         false,
 	fairleadv1connect.SourceAPIServiceSetSourceProcedure:          false,
@@ -121,6 +124,11 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceRetireHostProcedure:          false,
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
+
+	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
+	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
+	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,
+	fairleadv1connect.OverrideAPIServiceRemoveOverrideProcedure:       false,
 }
 
 // Wrap returns a handler that forwards leader-only requests while this replica is a standby. It
