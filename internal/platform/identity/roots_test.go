@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc/test/bufconn"
+
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
@@ -41,9 +43,20 @@ func chainOf(k *Keystore) (chain []*x509.Certificate) {
 	return chain
 }
 
+// bufferedPipe is like net.Pipe, but both sides can write at once, as they do in a TLS handshake.
+func bufferedPipe() (server, client net.Conn) {
+	ln, dialed := bufconn.Listen(1<<16), make(chan net.Conn)
+	go func() {
+		conn, _ := ln.Dial()
+		dialed <- conn
+	}()
+	server, _ = ln.Accept()
+	return server, <-dialed
+}
+
 // pipeHandshake connects two configurations in memory, and returns the client's view and both errors.
 func pipeHandshake(server, client *tls.Config) (_ tls.ConnectionState, serverErr, clientErr error) {
-	a, b := net.Pipe()
+	a, b := bufferedPipe()
 	done := make(chan error)
 	go func() {
 		_, err := tls.Server(a, server).Write([]byte("x"))
@@ -162,7 +175,7 @@ func TestRotation_ClosesHTTPConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t, time.Now)
 		server, operator := newRole(t, ca, Control, "a", time.Now), newRole(t, ca, Operator, "o", time.Now)
-		a, b := net.Pipe()
+		a, b := bufferedPipe()
 		closed := make(chan error)
 		go func() {
 			_, err := tls.Client(b, operator.ClientTLS(Control)).Read(make([]byte, 1))
