@@ -123,6 +123,9 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 	}
 	writeToken()
 	startProber().kill() // offline for the whole rotation
+	if err := os.Remove(tokenFile); err != nil {
+		t.Fatal(err)
+	}
 	batch, nightly := filepath.Join(f.data, "batch"), filepath.Join(f.data, "nightly")
 	f.must("identity", "caller", "batch", "--out", batch)
 	f.must("identity", "caller", "nightly", "--out", nightly)

@@ -122,10 +122,12 @@ func TestRotation_SessionsAreNotResumedAcrossVersions(t *testing.T) {
 	ca := newCA(t, time.Now)
 	server, client := newRole(t, ca, Control, "a", time.Now), newRole(t, ca, Host, "h", time.Now)
 	cfg := server.ServerTLS(ServerOptions{})
-	for i, wantResumed := range []bool{false, true, false, true} {
+	for i, wantResumed := range []bool{false, true, false, false, false, true} {
 		if i == 2 {
 			advance(t, ca, 1)
 			reissue(t, ca, server)
+		} else if i == 4 {
+			reissue(t, ca, client)
 		}
 		cs, serverErr, clientErr := pipeHandshake(cfg, client.ClientTLS(Control))
 		if err := errors.Join(serverErr, clientErr); err != nil || cs.DidResume != wantResumed {

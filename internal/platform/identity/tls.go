@@ -96,23 +96,29 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 	}))
 }
 
-// withVersionedTickets makes a server refuse to resume sessions from another CA version. A client that
-// resumes a session does not receive the server's certificate, so it would not notice a rotation.
+// withVersionedTickets makes a server resume only sessions in which both certificates had its current
+// CA version. A resumed session keeps its certificates, so the client would not notice a rotation, and
+// the server would not notice the client's renewal.
 func (k *Keystore) withVersionedTickets(cfg *tls.Config) *tls.Config {
-	label := func() []byte {
+	ownVersion := func() uint64 {
 		c, err := k.Current()
 		if err != nil {
-			return nil
+			return 0
 		}
-		return fmt.Appendf(nil, "fairlead CA version %d", credential.CAVersion(c.Leaf))
+		return credential.CAVersion(c.Leaf)
 	}
+	label := func(version uint64) []byte { return fmt.Appendf(nil, "fairlead CA version %d", version) }
 	cfg.WrapSession = func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
-		s.Extra = [][]byte{label()}
+		version := ownVersion()
+		if len(cs.PeerCertificates) > 0 {
+			version = min(version, credential.CAVersion(cs.PeerCertificates[0]))
+		}
+		s.Extra = [][]byte{label(version)}
 		return cfg.EncryptTicket(cs, s)
 	}
 	cfg.UnwrapSession = func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
 		s, err := cfg.DecryptTicket(ticket, cs)
-		if s == nil || len(s.Extra) != 1 || !bytes.Equal(s.Extra[0], label()) {
+		if s == nil || len(s.Extra) != 1 || !bytes.Equal(s.Extra[0], label(ownVersion())) {
 			return nil, err
 		}
 		return s, nil

@@ -187,7 +187,11 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, leaf *x509.Cert
 	case err != nil:
 		return err
 	case tokenID != "" && rec.Token == tokenID: // a retry of the same join
-		return nil
+		return s.updateRecord(ctx, id, func(rec *IssuedIdentity) {
+			if version := credential.CAVersion(leaf); version != rec.CAVersion {
+				rec.Expires, rec.CAVersion = leaf.NotAfter, version
+			}
+		})
 	case found && !reissue && tokenID != "":
 		return nameInUseError(id.Role, id.Name)
 	case found && !reissue:
