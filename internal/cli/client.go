@@ -37,6 +37,7 @@ type client struct {
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
+	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
 	audit    fairleadv1connect.AuditAPIServiceClient
 	secrets  fairleadv1connect.SecretAPIServiceClient
@@ -140,6 +141,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
+		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),
 		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
 		users:                     fairleadv1connect.NewUserAPIServiceClient(hc, baseURL),
 		login:                     fairleadv1connect.NewLoginServiceClient(hc, baseURL),

@@ -130,6 +130,9 @@ var rules = map[string]Rule{
 	"DiscoveryAPIService/GetDrill":           readCluster(ReadCluster),
 	"DiscoveryAPIService/StopDrill":          writeCluster(OperateCluster),
 
+	"CallerAPIService/GetDefaultAccess": readCluster(ReadCluster),
+	"CallerAPIService/SetDefaultAccess": writeCluster(ConfigureCluster),
+	"CallerAPIService/AllowCallers":     write(DeployServices, "service"),
 	// Static endpoints can be any address, including those of other teams' instances.
 	"DiscoveryAPIService/SetStaticService": {OperateCluster, ClusterScope, "service", AuditCalls},
 
@@ -179,10 +182,10 @@ var rules = map[string]Rule{
 	"UserAPIService/SetOIDCGroup":       writeCluster(ManageUsers),
 	"UserAPIService/WhoAmI":             {Permission: ReadCluster, Scope: AnyScope},
 	"UserAPIService/Logout":             {Permission: ReadCluster, Scope: AnyScope, Audit: AuditCalls},
-	"CAAPIService/GetCAStatus":    readCluster(ManageIdentities),
-	"CAAPIService/RotateCA":       writeCluster(ManageIdentities),
-	"CAAPIService/RetireCA":       writeCluster(ManageIdentities),
-	"CAAPIService/GetTrustBundle": {Permission: ReadServices, Scope: AnyScope},
+	"CAAPIService/GetCAStatus":          readCluster(ManageIdentities),
+	"CAAPIService/RotateCA":             writeCluster(ManageIdentities),
+	"CAAPIService/RetireCA":             writeCluster(ManageIdentities),
+	"CAAPIService/GetTrustBundle":       {Permission: ReadServices, Scope: AnyScope},
 
 	"BindingAPIService/SetBinding":    writeCluster(ManageIdentities),
 	"BindingAPIService/DeleteBinding": writeCluster(ManageIdentities),
