@@ -23,6 +23,7 @@ var forbidden = map[string]string{
 	"model":     "platform/store dataplane resolver discovery deploy server daemon cli",
 	"dataplane": "platform/store discovery deploy server daemon cli",
 	"resolver":  "platform/store discovery deploy server daemon cli",
+	"mtls":      "platform/store model dataplane resolver discovery deploy server daemon cli",
 	"discovery": "dataplane resolver deploy server daemon cli",
 	"deploy":    "dataplane resolver discovery server daemon cli",
 	"server":    "daemon cli",

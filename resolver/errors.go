@@ -25,7 +25,7 @@ var ErrConfig = errors.New("invalid configuration")
 // PickError records why no endpoint of a service could be picked.
 type PickError struct {
 	Service string
-	// Err is ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch or ErrRetryBudget.
+	// Err is ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch, ErrRetryBudget or ErrRevoked.
 	Err error
 }
 
@@ -38,12 +38,13 @@ func (e *PickError) Unwrap() error { return e.Err }
 
 // pickErrors holds a service's preallocated errors, so that failed picks do not allocate.
 type pickErrors struct {
-	noView, noEndpoint, noMatch, retryBudget *PickError
+	noView, noEndpoint, noMatch, retryBudget, revoked *PickError
 }
 
 func newPickErrors(service string) pickErrors {
 	return pickErrors{
 		noView: &PickError{service, ErrNoView}, noEndpoint: &PickError{service, ErrNoEndpoint},
 		noMatch: &PickError{service, ErrNoMatch}, retryBudget: &PickError{service, ErrRetryBudget},
+		revoked: &PickError{service, ErrRevoked},
 	}
 }

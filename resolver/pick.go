@@ -229,6 +229,10 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 			return Pick{}, p.errs.noMatch
 		}
 	}
+	if t.revoked && (m.MTLS || p.requireMTLS) { // this also covers connections that are already open
+		p.requests.unroutable.Add(1)
+		return Pick{}, p.errs.revoked
+	}
 	m.inflight.Add(1)
 	return Pick{m, p, tag}, nil
 }

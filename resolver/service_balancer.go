@@ -15,6 +15,7 @@ import (
 type serviceBalancer struct {
 	service        string
 	zone           string               // the client's zone
+	requireMTLS    bool                 // the service is in Config.RequireMTLS
 	clock          func() time.Duration // time since Open
 	ejection       Ejection
 	errs           pickErrors
@@ -50,6 +51,7 @@ func newServiceBalancer(service string, cfg *Config, requests *requestCounters, 
 	p := &serviceBalancer{
 		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
 		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]removedEndpoint{},
+		requireMTLS: slices.Contains(cfg.RequireMTLS, service),
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
 		for _, a := range addresses {

@@ -18,6 +18,7 @@ type pickTable struct {
 	local       aliasTable // the caller's zone, or all zones if there is no preference
 	spillover   aliasTable // zones with surplus weight
 	localChance uint32     // probability of using local, scaled to 2^32
+	revoked     bool       // the service's identity is revoked
 }
 
 // alwaysLocal is the value of pickTable.localChance at which no request goes to another zone.
@@ -26,6 +27,7 @@ const alwaysLocal = math.MaxUint32
 // newPickTable builds the load-balancing table over v's endpoints for a client in the given zone.
 func newPickTable(v *view.Service, endpoints []*lbEndpoint, zone string) *pickTable {
 	t := &pickTable{view: v, endpoints: endpoints, localChance: alwaysLocal}
+	t.revoked = v != nil && slices.Contains(v.Revoked, "service/"+v.Name)
 	z := weighZones(v, withoutEjected(endpoints))
 	own, here := z.findZone(zone)
 	if zone == "" || v != nil && v.AnyZone || !here || !z.zones[own].eligible {

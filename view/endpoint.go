@@ -21,6 +21,8 @@ type Endpoint struct {
 	RemovalReason RemovalReason `json:"removalReason,omitempty"`
 	// HealthUnknown is set if the endpoint has neither probes nor self-reports.
 	HealthUnknown bool `json:"healthUnknown,omitempty"`
+	// MTLS is set if clients must use mutual TLS, and accept only the service's identity.
+	MTLS bool `json:"mtls,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -49,6 +49,9 @@ type Attributes struct {
 	// ScaledToZero is set while the service sleeps or is waking up. All endpoints are then activators;
 	// see [Endpoint.IsActivator].
 	ScaledToZero bool `json:"scaledToZero,omitempty"`
+	// Revoked lists revoked identities as sorted ROLE/NAME: the service itself, and hosts. Clients of
+	// mTLS endpoints reject the certificates that were issued to them.
+	Revoked []string `json:"revoked,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

@@ -79,7 +79,11 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	}
 	var rows [][]string
 	for _, e := range m.GetEndpoints() {
-		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthDataText(e), e.GetRevision()})
+		address := e.GetAddress()
+		if e.GetMtls() {
+			address += " (mTLS)"
+		}
+		rows = append(rows, []string{e.GetInstance(), address, orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthDataText(e), e.GetRevision()})
 	}
 	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
 }

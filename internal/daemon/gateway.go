@@ -92,6 +92,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: routes, Views: views,
 		Listeners:   listeners,
+		MTLS:        identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		ServerCreds: g.keys.TLSServerCredentials(identity.ServerOptions{Revoked: revoked}),
 		ServerOptions: []grpc.ServerOption{
 			grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
@@ -116,7 +117,7 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 		internalAddress = addr.String()
 	}
 	g.routes, err = routeclient.Open(routeclient.Config{
-		HTTPS: g.httpsReport, InternalAddress: internalAddress,
+		HTTPS: g.httpsReport, InternalAddress: internalAddress, HandshakeFailures: g.gateway.HandshakeFailures,
 		Name: cfg.Name, Session: session, PublicAddress: g.gateway.PublicAddr().String(), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,

@@ -36,7 +36,7 @@ func openProber(p *process, cfg enroll.Config, zone string) (*proberRole, error)
 	}
 	r.prober = prober.NewRole(prober.RoleConfig{
 		Name: cfg.Name, Zone: zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
-		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(),
+		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(), Credential: r.keys,
 	})
 	r.enroller = enroll.New(cfg, r.keys, r.prober.Connected, p.log, p.ops)
 	return r, nil

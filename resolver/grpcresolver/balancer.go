@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
 	grpcresolver "google.golang.org/grpc/resolver"
 
 	"github.com/fairlead-platform/fairlead/resolver"
@@ -77,7 +78,7 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 		if next[k] = b.conns[k]; next[k] != nil {
 			continue
 		}
-		c, err := b.newConnection(e.Addresses)
+		c, err := b.newConnection(e.Addresses, k.mtls)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot connect to %s: %w", k.address, err))
 			delete(next, k)
@@ -96,11 +97,10 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 }
 
 // newConnection returns an idle connection, which is dialed when it is first picked.
-func (b *connBalancer) newConnection(addresses []grpcresolver.Address) (c *connection, err error) {
+func (b *connBalancer) newConnection(addresses []grpcresolver.Address, mtls bool) (c *connection, err error) {
 	c = &connection{}
 	c.state.Store(int32(connectivity.Idle))
-	//lint:ignore SA1019 only passing several addresses is deprecated
-	c.sub, err = b.cc.NewSubConn(addresses, balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
+	options := balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
 		if s.ConnectivityState == connectivity.TransientFailure {
 			c.failure.Store(connFailure{s.ConnectionError})
 		}
@@ -108,7 +108,13 @@ func (b *connBalancer) newConnection(addresses []grpcresolver.Address) (c *conne
 		if s.ConnectivityState != connectivity.Shutdown {
 			b.updatePicker()
 		}
-	}})
+	}}
+	if mtls {
+		//lint:ignore SA1019 its replacement would need the application to install our credentials
+		options.CredsBundle = mtlsBundle{credentials.NewTLS(b.target.r.ClientTLS(b.target.service))}
+	}
+	//lint:ignore SA1019 only passing several addresses is deprecated
+	c.sub, err = b.cc.NewSubConn(addresses, options)
 	return c, err
 }
 
@@ -168,7 +174,7 @@ func (b *connBalancer) ExitIdle() {
 func (b *connBalancer) Close() {}
 
 func (t *serviceTarget) endpointKeyOf(p *resolver.Pick) endpointKey {
-	return endpointKey{p.ID(), p.Address(), t.service}
+	return endpointKey{p.ID(), p.Address(), t.service, p.MTLS()}
 }
 
 // hostPort returns the host:port of an address that may be a URL.

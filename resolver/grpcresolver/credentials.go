@@ -45,3 +45,14 @@ func (c verifyingCredentials) Clone() credentials.TransportCredentials {
 func identityMismatch(id *url.URL, expected endpointKey) bool {
 	return naming.IdentityMismatch(id.Path, expected.service, expected.id)
 }
+
+// mtlsBundle replaces the client's transport credentials for the connection to one mTLS endpoint.
+type mtlsBundle struct {
+	tls credentials.TransportCredentials
+}
+
+func (b mtlsBundle) TransportCredentials() credentials.TransportCredentials { return b.tls }
+
+func (mtlsBundle) PerRPCCredentials() credentials.PerRPCCredentials { return nil }
+
+func (b mtlsBundle) NewWithMode(string) (credentials.Bundle, error) { return b, nil }

@@ -23,7 +23,8 @@ const Scheme = "fairlead"
 // Option returns a dial option that resolves fairlead:/// targets with r, applying options to every
 // pick. While the service has no view, calls fail immediately with Unavailable unless they use
 // WaitForReady. Only grpc-go's transparent retries apply; see [WithRetries] for more. The
-// application's default service config is ignored.
+// application's default service config is ignored. Endpoints that require mutual TLS are called with
+// the resolver's identity, in place of the client's transport credentials.
 //
 // Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded count as endpoint failures. Canceled
 // is not counted, and all other codes count as successes.
@@ -70,7 +71,10 @@ type (
 )
 
 // endpointKey identifies an endpoint. id is empty for a fallback address.
-type endpointKey struct{ id, address, service string }
+type endpointKey struct {
+	id, address, service string
+	mtls                 bool
+}
 
 // Equal is used by grpc-go to compare attributes.
 func (k endpointKey) Equal(o any) bool { return k == o }
@@ -117,14 +121,14 @@ func (w *serviceWatcher) updateState(resolution resolver.Resolution, err error) 
 		w.cc.ReportError(err)
 		return
 	}
-	s := w.baseState
+	s, requireMTLS := w.baseState, w.builder.r.RequiresMTLS(w.service)
 	for _, a := range resolution.Fallback {
-		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service}))
+		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service, mtls: requireMTLS}))
 	}
 	if resolution.View != nil {
 		for _, e := range resolution.View.Endpoints {
 			if e.InRotation() {
-				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, e.Address, w.service}))
+				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, e.Address, w.service, e.MTLS || requireMTLS}))
 			}
 		}
 	}

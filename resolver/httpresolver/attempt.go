@@ -16,19 +16,21 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
 // attempt is one try of a request against one instance.
 type attempt struct {
-	exchange *exchange
-	pick     resolver.Pick
-	resp     *http.Response
-	err      error
-	outcome  resolver.Outcome // based on the response header; the body may still fail
-	unsent   bool             // no part of the request was sent
-	timedOut bool             // the attempt timeout expired before the response header
-	cancel   context.CancelFunc
+	exchange  *exchange
+	pick      resolver.Pick
+	resp      *http.Response
+	err       error
+	outcome   resolver.Outcome // based on the response header; the body may still fail
+	unsent    bool             // no part of the request was sent
+	timedOut  bool             // the attempt timeout expired before the response header
+	cancel    context.CancelFunc
+	connected atomic.Bool // a verified connection was obtained; tracked only with mTLS
 
 	start   time.Time
 	written atomic.Int64  // time from start until the whole request was written
@@ -49,10 +51,15 @@ func (a *attempt) send(out *http.Request) {
 		timer := time.AfterFunc(d, cancel)
 		expired = func() bool { return !timer.Stop() && a.exchange.req.Context().Err() == nil }
 	}
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+	trace := &httptrace.ClientTrace{
 		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
-	})
-	a.resp, a.err = a.exchange.transport.base.RoundTrip(out.WithContext(ctx))
+	}
+	transport := a.exchange.transport.base
+	if a.pick.MTLS() {
+		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(a.exchange.service), "https"
+		trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
+	}
+	a.resp, a.err = transport.RoundTrip(out.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	if a.err == nil && a.resp.StatusCode != http.StatusSwitchingProtocols {
 		written := time.Duration(a.written.Load())
 		a.latency = time.Since(a.start) - written
@@ -71,6 +78,9 @@ var errAttemptTimeout = errors.New("attempt timed out waiting for the response h
 func (a *attempt) classify() {
 	var dial *net.OpError
 	a.unsent = a.err != nil && errors.As(a.err, &dial) && dial.Op == "dial"
+	if a.err != nil && a.pick.MTLS() {
+		a.unsent = a.unsent || !a.connected.Load() || credential.IsRejection(a.err)
+	}
 	switch err := a.err; {
 	case err == nil && a.reachedWrongInstance():
 		a.outcome = resolver.Stale

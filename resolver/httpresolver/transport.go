@@ -39,6 +39,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 type Transport struct {
 	r              *resolver.Resolver
 	base           http.RoundTripper
+	mtls           mtlsTransports
 	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
 	pickOptions    []resolver.Option
@@ -49,7 +50,8 @@ type Transport struct {
 type Option func(*Transport)
 
 // Base sets the underlying transport. The default is a clone of [http.DefaultTransport] with no
-// proxy.
+// proxy. Requests to mTLS endpoints use a clone of t with other TLS settings or, if t is not an
+// [*http.Transport], of the default. To instrument all requests, wrap the [Transport] instead.
 func Base(t http.RoundTripper) Option { return func(x *Transport) { x.base = t } }
 
 // Attempts sets the limit on attempts per request, including the first. The default is
@@ -73,7 +75,7 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // New returns a Transport that picks instances with r. Pick errors, such as
 // [resolver.ErrNotSubscribed], can be matched with [errors.Is] on the client's error. Use http URLs
 // unless you set [Base]: with https, the default transport verifies the certificate against the
-// instance's address.
+// instance's address. Endpoints that require mutual TLS are called with it, whatever the scheme.
 //
 // After a transport error or status 502, 503 or 504, a request is retried if it is idempotent or was
 // never sent, its body can be replayed, its context is not done, and the retry budget allows it. It
@@ -92,7 +94,7 @@ func New(r *resolver.Resolver, options ...Option) *Transport {
 	return t
 }
 
-func defaultBaseTransport() http.RoundTripper {
+func defaultBaseTransport() *http.Transport {
 	d, ok := http.DefaultTransport.(*http.Transport)
 	if !ok { // the application replaced DefaultTransport
 		return &http.Transport{}
@@ -105,6 +107,7 @@ func defaultBaseTransport() http.RoundTripper {
 
 // CloseIdleConnections closes the idle connections of the underlying transport.
 func (t *Transport) CloseIdleConnections() {
+	t.mtls.closeIdleConnections()
 	if c, ok := t.base.(interface{ CloseIdleConnections() }); ok {
 		c.CloseIdleConnections()
 	}

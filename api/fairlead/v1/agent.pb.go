@@ -36,7 +36,10 @@ type PickRequest struct {
 	// Marks a retry of a failed request, which counts against the retry budget.
 	Retry bool `protobuf:"varint,6,opt,name=retry,proto3" json:"retry,omitempty"`
 	// Restricts the pick to the revisions with this route tag.
-	Tag           string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
+	Tag string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
+	// Declares that the caller uses mutual TLS for endpoints that require it. Otherwise the pick fails
+	// if it selects such an endpoint.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -118,6 +121,13 @@ func (x *PickRequest) GetTag() string {
 		return x.Tag
 	}
 	return ""
+}
+
+func (x *PickRequest) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 type PickResponse struct {
@@ -640,7 +650,7 @@ var File_fairlead_v1_agent_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/agent.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/resolve.proto\x1a\x1egoogle/protobuf/duration.proto\"\xd0\x01\n" +
+	"\x17fairlead/v1/agent.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/resolve.proto\x1a\x1egoogle/protobuf/duration.proto\"\xe5\x01\n" +
 	"\vPickRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
 	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
@@ -648,7 +658,8 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bverified\x18\x05 \x01(\tR\bverified\x12\x14\n" +
 	"\x05retry\x18\x06 \x01(\bR\x05retry\x12\x10\n" +
-	"\x03tag\x18\a \x01(\tR\x03tag\"\xa7\x01\n" +
+	"\x03tag\x18\a \x01(\tR\x03tag\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\"\xa7\x01\n" +
 	"\fPickResponse\x12\x12\n" +
 	"\x04pick\x18\x01 \x01(\tR\x04pick\x129\n" +
 	"\bendpoint\x18\x02 \x01(\v2\x1d.fairlead.v1.ResolvedEndpointR\bendpoint\x12\x18\n" +

@@ -263,7 +263,9 @@ type InstanceOffer struct {
 	// The token from the slot's AssignCommand.
 	AssignmentToken string `protobuf:"bytes,9,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	// The protocol in the revision's template. If empty, the protocol of the service's view applies.
-	Protocol      string `protobuf:"bytes,10,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Protocol string `protobuf:"bytes,10,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The instance serves mutual TLS.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +368,13 @@ func (x *InstanceOffer) GetProtocol() string {
 		return x.Protocol
 	}
 	return ""
+}
+
+func (x *InstanceOffer) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 // InstanceTerminating withdraws an instance. The gateway stops dispatching to it and returns idle
@@ -1216,7 +1225,7 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\vCreditHello\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
-	"\asession\x18\x03 \x01(\tR\asession\"\xa5\x02\n" +
+	"\asession\x18\x03 \x01(\tR\asession\"\xba\x02\n" +
 	"\rInstanceOffer\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -1228,7 +1237,8 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\x04slot\x18\b \x01(\tR\x04slot\x12)\n" +
 	"\x10assignment_token\x18\t \x01(\tR\x0fassignmentToken\x12\x1a\n" +
 	"\bprotocol\x18\n" +
-	" \x01(\tR\bprotocol\"T\n" +
+	" \x01(\tR\bprotocol\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\"T\n" +
 	"\x13InstanceTerminating\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
 	"\fdrain_millis\x18\x02 \x01(\x03R\vdrainMillis\",\n" +

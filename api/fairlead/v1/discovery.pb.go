@@ -5293,7 +5293,9 @@ type ServicePolicy struct {
 	// One of http (the default), http2, grpc and tcp. Gateways do not carry tcp.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// At most 32 labels, in Kubernetes syntax.
-	Labels        map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The instances serve mutual TLS with the service's certificate.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5375,6 +5377,13 @@ func (x *ServicePolicy) GetLabels() map[string]string {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *ServicePolicy) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 // GuardPolicy configures the fraction guard, which activates when too few instances of a request
@@ -6231,7 +6240,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"G\n" +
 	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xe3\x02\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xf8\x02\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6240,7 +6249,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12'\n" +
 	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
-	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x1a9\n" +
+	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +

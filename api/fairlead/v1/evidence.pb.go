@@ -1577,7 +1577,9 @@ type ProbeCheck struct {
 	// Makes an HTTP probe use HTTP/2.
 	Http2 bool `protobuf:"varint,3,opt,name=http2,proto3" json:"http2,omitempty"`
 	// Makes the probe use TLS, without verifying the certificate.
-	Tls           bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
+	Tls bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
+	// If set, the probe uses mutual TLS and accepts only the identity of this service.
+	MtlsService   string `protobuf:"bytes,130,opt,name=mtls_service,json=mtlsService,proto3" json:"mtls_service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1638,6 +1640,13 @@ func (x *ProbeCheck) GetTls() bool {
 		return x.Tls
 	}
 	return false
+}
+
+func (x *ProbeCheck) GetMtlsService() string {
+	if x != nil {
+		return x.MtlsService
+	}
+	return ""
 }
 
 type ProbeNow struct {
@@ -1808,14 +1817,15 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05check\x18\x04 \x01(\v2\x17.fairlead.v1.ProbeCheckR\x05check\x125\n" +
 	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x1f\n" +
 	"\vsole_prober\x18\x06 \x01(\bR\n" +
-	"soleProber\"}\n" +
+	"soleProber\"\xa1\x01\n" +
 	"\n" +
 	"ProbeCheck\x12(\n" +
 	"\x05probe\x18\x01 \x01(\v2\x12.fairlead.v1.ProbeR\x05probe\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x02 \x03(\tR\thostNames\x12\x14\n" +
 	"\x05http2\x18\x03 \x01(\bR\x05http2\x12\x10\n" +
-	"\x03tls\x18\x04 \x01(\bR\x03tls\"(\n" +
+	"\x03tls\x18\x04 \x01(\bR\x03tls\x12\"\n" +
+	"\fmtls_service\x18\x82\x01 \x01(\tR\vmtlsService\"(\n" +
 	"\bProbeNow\x12\x1c\n" +
 	"\tinstances\x18\x01 \x03(\rR\tinstances*\x91\x01\n" +
 	"\vProbeResult\x12\x1c\n" +

@@ -515,8 +515,10 @@ type InstanceReport struct {
 	Task bool `protobuf:"varint,45,opt,name=task,proto3" json:"task,omitempty"`
 	// The slot's sleep generation; see AssignCommand.
 	SleepGeneration uint64 `protobuf:"varint,60,opt,name=sleep_generation,json=sleepGeneration,proto3" json:"sleep_generation,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the instance serves mutual TLS.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceReport) Reset() {
@@ -722,6 +724,13 @@ func (x *InstanceReport) GetSleepGeneration() uint64 {
 		return x.SleepGeneration
 	}
 	return 0
+}
+
+func (x *InstanceReport) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 // InstanceStrandedCredits counts an instance's credits held by an unreachable gateway.
@@ -2677,7 +2686,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xe2\x06\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xf7\x06\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2710,7 +2719,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"selfReport\x12)\n" +
 	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\x12\x12\n" +
 	"\x04task\x18- \x01(\bR\x04task\x12)\n" +
-	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\"M\n" +
+	"\x10sleep_generation\x18< \x01(\x04R\x0fsleepGeneration\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +

@@ -312,6 +312,8 @@ type ResolvedEndpoint struct {
 	Region  string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
 	// Why the weight is 0: health or override.
 	RemovalReason string `protobuf:"bytes,10,opt,name=removal_reason,json=removalReason,proto3" json:"removal_reason,omitempty"`
+	// Clients must use mutual TLS, and accept only spiffe://TRUST_DOMAIN/service/SERVICE.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,6 +418,13 @@ func (x *ResolvedEndpoint) GetRemovalReason() string {
 	return ""
 }
 
+func (x *ResolvedEndpoint) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
+}
+
 var File_fairlead_v1_resolve_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resolve_proto_rawDesc = "" +
@@ -450,7 +459,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x02\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -462,7 +471,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\aejected\x18\b \x01(\bR\aejected\x12\x16\n" +
 	"\x06region\x18\t \x01(\tR\x06region\x12%\n" +
 	"\x0eremoval_reason\x18\n" +
-	" \x01(\tR\rremovalReason2V\n" +
+	" \x01(\tR\rremovalReason\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls2V\n" +
 	"\x0eResolveService\x12D\n" +
 	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 

@@ -50,6 +50,7 @@ type Template struct {
 	Secrets        []*SecretRef         `protobuf:"bytes,22,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Kind           string               `protobuf:"bytes,23,opt,name=kind,proto3" json:"kind,omitempty"`   // Either pool or job, or empty for a service.
 	Queue          string               `protobuf:"bytes,24,opt,name=queue,proto3" json:"queue,omitempty"` // The queue from which a pool's workers lease tasks, if any.
+	Mtls           bool                 `protobuf:"varint,25,opt,name=mtls,proto3" json:"mtls,omitempty"`  // Instances serve mutual TLS with the service's certificate.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -250,6 +251,13 @@ func (x *Template) GetQueue() string {
 		return x.Queue
 	}
 	return ""
+}
+
+func (x *Template) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 // RevisionMetadata describes a revision. Changing it creates a new revision.
@@ -798,7 +806,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x9f\b\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb3\b\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x120\n" +
@@ -826,7 +834,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x0eliveness_probe\x18\x15 \x01(\v2\x12.fairlead.v1.ProbeR\rlivenessProbe\x120\n" +
 	"\asecrets\x18\x16 \x03(\v2\x16.fairlead.v1.SecretRefR\asecrets\x12\x12\n" +
 	"\x04kind\x18\x17 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05queue\x18\x18 \x01(\tR\x05queue\x1a6\n" +
+	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x02\n" +

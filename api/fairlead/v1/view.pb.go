@@ -576,9 +576,10 @@ type Heartbeat struct {
 	// Set only by gateways that serve HTTPS, in a stream's first heartbeat and after each change.
 	Https *HTTPSReport `protobuf:"bytes,11,opt,name=https,proto3" json:"https,omitempty"`
 	// The services that are at a limit, sorted by name. Set only by gateways.
-	Saturated     []*Saturation `protobuf:"bytes,12,rep,name=saturated,proto3" json:"saturated,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Saturated         []*Saturation       `protobuf:"bytes,12,rep,name=saturated,proto3" json:"saturated,omitempty"`
+	HandshakeFailures []*HandshakeFailure `protobuf:"bytes,130,rep,name=handshake_failures,json=handshakeFailures,proto3" json:"handshake_failures,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Heartbeat) Reset() {
@@ -656,6 +657,13 @@ func (x *Heartbeat) GetHttps() *HTTPSReport {
 func (x *Heartbeat) GetSaturated() []*Saturation {
 	if x != nil {
 		return x.Saturated
+	}
+	return nil
+}
+
+func (x *Heartbeat) GetHandshakeFailures() []*HandshakeFailure {
+	if x != nil {
+		return x.HandshakeFailures
 	}
 	return nil
 }
@@ -865,6 +873,76 @@ func (x *Saturation) GetUpgrades() bool {
 	return false
 }
 
+// HandshakeFailure is a gateway's latest failure to establish mutual TLS with an instance of a service.
+type HandshakeFailure struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	// One of wrong-identity, untrusted, expired, revoked, rejected and handshake.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Error         string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HandshakeFailure) Reset() {
+	*x = HandshakeFailure{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HandshakeFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HandshakeFailure) ProtoMessage() {}
+
+func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
+func (*HandshakeFailure) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *HandshakeFailure) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *HandshakeFailure) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *HandshakeFailure) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *HandshakeFailure) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 type WaitingRequests struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -875,7 +953,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +965,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +978,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -926,7 +1004,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1016,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1029,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 type WatchRoutesResponse struct {
@@ -969,7 +1047,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1059,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1072,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1078,7 +1156,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1090,7 +1168,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1103,7 +1181,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1129,7 +1207,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1219,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1232,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1201,7 +1279,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1291,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1304,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1289,7 +1367,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1379,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1392,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1447,7 +1525,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1537,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1550,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1510,7 +1588,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1600,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1613,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -1595,7 +1673,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1685,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1698,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -1663,7 +1741,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1753,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1766,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -1716,7 +1794,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1806,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1819,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Subscription) GetService() string {
@@ -1771,7 +1849,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1783,7 +1861,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1796,7 +1874,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -1840,7 +1918,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1930,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1943,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -1938,7 +2016,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2028,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2041,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2013,7 +2091,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2103,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2116,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2183,7 +2261,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2273,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2286,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2237,7 +2315,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2327,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2340,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2316,7 +2394,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2406,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2419,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2381,7 +2459,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2471,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2484,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2451,7 +2529,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2541,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2554,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ViewChange) GetService() string {
@@ -2608,14 +2686,16 @@ type ViewAttributes struct {
 	// The gateway listeners that serve a deployed service, as sorted IP:port addresses.
 	Gateways []string `protobuf:"bytes,10,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// Set while the endpoints are gateways that hold requests until an instance has started.
-	ScaledToZero  bool `protobuf:"varint,11,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
+	ScaledToZero bool `protobuf:"varint,11,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
+	// The revoked identities, as sorted ROLE/NAME, whose certificates mTLS endpoints must not present.
+	Revoked       []string `protobuf:"bytes,12,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +2707,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +2720,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -2720,6 +2800,13 @@ func (x *ViewAttributes) GetScaledToZero() bool {
 	return false
 }
 
+func (x *ViewAttributes) GetRevoked() []string {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
 // EndpointRemoval drops an endpoint from a view.
 type EndpointRemoval struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2732,7 +2819,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2744,7 +2831,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2757,7 +2844,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -2785,7 +2872,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2884,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2897,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RouteTag) GetName() string {
@@ -2838,7 +2925,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2850,7 +2937,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2863,7 +2950,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -2894,7 +2981,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +2993,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3006,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -2958,7 +3045,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3057,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3070,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3047,7 +3134,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3146,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3159,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3110,7 +3197,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3209,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3222,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3174,7 +3261,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3186,7 +3273,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3199,7 +3286,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3255,7 +3342,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3354,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3367,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3382,13 +3469,15 @@ type Endpoint struct {
 	Region        string  `protobuf:"bytes,8,opt,name=region,proto3" json:"region,omitempty"`
 	// HEALTH or OVERRIDE if the weight is 0.
 	RemovalReason RemovalReason `protobuf:"varint,9,opt,name=removal_reason,json=removalReason,proto3,enum=fairlead.v1.RemovalReason" json:"removal_reason,omitempty"`
+	// Clients must use mutual TLS, and accept only the identity of the service.
+	Mtls          bool `protobuf:"varint,10,opt,name=mtls,proto3" json:"mtls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3489,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3502,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3479,6 +3568,13 @@ func (x *Endpoint) GetRemovalReason() RemovalReason {
 	return RemovalReason_REMOVAL_REASON_UNSPECIFIED
 }
 
+func (x *Endpoint) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
+}
+
 // ZoneStatus is the fraction guard status of one request group in one zone.
 type ZoneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3495,7 +3591,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3603,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3616,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3592,7 +3688,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
-	"\borphaned\x18\x04 \x01(\bR\borphaned\"\x9f\x02\n" +
+	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xee\x02\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
@@ -3601,7 +3697,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03age\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12.\n" +
 	"\x05https\x18\v \x01(\v2\x18.fairlead.v1.HTTPSReportR\x05https\x125\n" +
-	"\tsaturated\x18\f \x03(\v2\x17.fairlead.v1.SaturationR\tsaturated\"y\n" +
+	"\tsaturated\x18\f \x03(\v2\x17.fairlead.v1.SaturationR\tsaturated\x12M\n" +
+	"\x12handshake_failures\x18\x82\x01 \x03(\v2\x1d.fairlead.v1.HandshakeFailureR\x11handshakeFailures\"y\n" +
 	"\vHTTPSReport\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12@\n" +
 	"\fcertificates\x18\x02 \x03(\v2\x1c.fairlead.v1.HostCertificateR\fcertificates\x12\x14\n" +
@@ -3616,7 +3713,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"Saturation\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\bR\brequests\x12\x1a\n" +
-	"\bupgrades\x18\x03 \x01(\bR\bupgrades\"G\n" +
+	"\bupgrades\x18\x03 \x01(\bR\bupgrades\"v\n" +
+	"\x10HandshakeFailure\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"G\n" +
 	"\x0fWaitingRequests\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0e\n" +
@@ -3747,7 +3849,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xdd\x03\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xf7\x03\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -3761,7 +3863,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bdeployed\x18\t \x01(\bR\bdeployed\x12\x1a\n" +
 	"\bgateways\x18\n" +
 	" \x03(\tR\bgateways\x12$\n" +
-	"\x0escaled_to_zero\x18\v \x01(\bR\fscaledToZero\x1a9\n" +
+	"\x0escaled_to_zero\x18\v \x01(\bR\fscaledToZero\x12\x18\n" +
+	"\arevoked\x18\f \x03(\tR\arevoked\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
@@ -3815,7 +3918,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"nackReason\x12\x1b\n" +
 	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
 	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
-	"\asession\x18\r \x01(\x06R\asession\"\xae\x02\n" +
+	"\asession\x18\r \x01(\x06R\asession\"\xc2\x02\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x18\n" +
@@ -3825,7 +3928,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\averdict\x18\x06 \x01(\x0e2\x14.fairlead.v1.VerdictR\averdict\x12%\n" +
 	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x16\n" +
 	"\x06region\x18\b \x01(\tR\x06region\x12A\n" +
-	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\"\xa2\x01\n" +
+	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\x12\x12\n" +
+	"\x04mtls\x18\n" +
+	" \x01(\bR\x04mtls\"\xa2\x01\n" +
 	"\n" +
 	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
@@ -3864,7 +3969,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -3877,127 +3982,129 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*HTTPSReport)(nil),           // 8: fairlead.v1.HTTPSReport
 	(*HostCertificate)(nil),       // 9: fairlead.v1.HostCertificate
 	(*Saturation)(nil),            // 10: fairlead.v1.Saturation
-	(*WaitingRequests)(nil),       // 11: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 12: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 13: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 14: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 15: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 16: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 17: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 18: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 19: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 20: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 21: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 22: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 23: fairlead.v1.ViewsApplied
-	(*DownstreamClient)(nil),      // 24: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 25: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 26: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 27: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 28: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 29: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 30: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 31: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 32: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),       // 33: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 34: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 35: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 36: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 37: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 38: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 39: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 40: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 41: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 42: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 43: fairlead.v1.ZoneStatus
-	nil,                           // 44: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 45: fairlead.v1.Epoch
-	(*Version)(nil),               // 46: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 47: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 48: google.protobuf.Timestamp
-	(*Route)(nil),                 // 49: fairlead.v1.Route
+	(*HandshakeFailure)(nil),      // 11: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 12: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 13: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 14: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 15: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 16: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 17: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 18: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 19: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 20: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 21: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 22: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 23: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 24: fairlead.v1.ViewsApplied
+	(*DownstreamClient)(nil),      // 25: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 26: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 27: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 28: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 29: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 30: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 31: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 32: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 33: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),       // 34: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 35: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 36: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 37: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 38: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 39: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 40: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 41: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 42: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 43: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 44: fairlead.v1.ZoneStatus
+	nil,                           // 45: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 46: fairlead.v1.Epoch
+	(*Version)(nil),               // 47: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 48: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 49: google.protobuf.Timestamp
+	(*Route)(nil),                 // 50: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
 	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	12, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	13, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	45, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	46, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	46, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	47, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	47, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	11, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	47, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	48, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	12, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	48, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	10, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	9,  // 16: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	48, // 17: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	14, // 18: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	16, // 19: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 20: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	15, // 21: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	45, // 22: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	47, // 23: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	46, // 24: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	46, // 25: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	45, // 26: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	49, // 27: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	19, // 28: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	21, // 29: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	23, // 30: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 31: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	36, // 32: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	40, // 33: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	18, // 34: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	20, // 35: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	22, // 36: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 37: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	25, // 38: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	24, // 39: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	25, // 40: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	29, // 41: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	31, // 42: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	30, // 43: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 44: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	15, // 45: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	39, // 46: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	28, // 47: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	27, // 48: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	31, // 49: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	47, // 50: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	45, // 51: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	47, // 52: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	28, // 53: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 54: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	42, // 55: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	33, // 56: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	43, // 57: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	32, // 58: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	45, // 59: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	44, // 60: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	34, // 61: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	35, // 62: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	0,  // 63: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	37, // 64: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	47, // 65: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	38, // 66: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	41, // 67: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	20, // 68: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 69: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 70: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 71: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	17, // 72: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	13, // 73: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	26, // 74: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	73, // [73:75] is the sub-list for method output_type
-	71, // [71:73] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	11, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	9,  // 17: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	49, // 18: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	15, // 19: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	17, // 20: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 21: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	16, // 22: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	46, // 23: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	48, // 24: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	47, // 25: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	47, // 26: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	46, // 27: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	50, // 28: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	20, // 29: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	22, // 30: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	24, // 31: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	7,  // 32: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	37, // 33: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	41, // 34: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	19, // 35: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	21, // 36: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	23, // 37: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 38: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	26, // 39: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	25, // 40: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	26, // 41: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	30, // 42: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	32, // 43: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	31, // 44: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 45: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	16, // 46: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	40, // 47: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	29, // 48: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	28, // 49: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	32, // 50: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	48, // 51: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	46, // 52: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	48, // 53: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	29, // 54: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 55: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	43, // 56: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	34, // 57: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	44, // 58: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	33, // 59: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	46, // 60: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	45, // 61: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	35, // 62: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	36, // 63: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	0,  // 64: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	38, // 65: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	48, // 66: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	39, // 67: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	42, // 68: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	21, // 69: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 70: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 71: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 72: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	18, // 73: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	14, // 74: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	27, // 75: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	74, // [74:76] is the sub-list for method output_type
+	72, // [72:74] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4012,13 +4119,13 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[11].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[12].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[15].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[16].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -4027,7 +4134,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[24].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[25].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -4043,7 +4150,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -36,15 +36,16 @@ type attempt struct {
 
 // failureCounts counts a request's failed attempts.
 type failureCounts struct {
-	unsent    int  // certainly not processed
-	delivered int  // possibly processed
-	paused    bool // the pause before the last retry is over
+	unsent     int  // certainly not processed
+	delivered  int  // possibly processed
+	handshakes int  // those of unsent in which mutual TLS failed
+	paused     bool // the pause before the last retry is over
 }
 
 func (f failureCounts) total() int { return f.unsent + f.delivered }
 
 func (f failureCounts) allowRetry() bool {
-	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries
+	return f.unsent <= maxUnsentAttempts && f.delivered <= maxRetries && f.handshakes < maxFailedHandshakes
 }
 
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
@@ -152,6 +153,9 @@ func (a *attempt) handleError(err error) (retry bool) {
 		x.watchdog.cancel(callTimeout) // the instance may have noticed first
 	}
 	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
+	if x.ctx.Err() == nil {
+		a.recordHandshakeFailure(err)
+	}
 	switch cause := context.Cause(x.ctx); {
 	case errors.Is(cause, instanceTimeout):
 		text := " did not respond within "
@@ -196,8 +200,10 @@ func (a *attempt) describeFailure(err error) string {
 	switch {
 	case a.refused:
 		text = " refused the connection"
+	case errors.As(err, new(*upstream.HandshakeError)): // the cause could name another service
+		text = " failed the mTLS handshake (" + handshakeReason(err) + "); run `fairlead explain " + a.exchange.svc.name + "`"
 	case errors.Is(err, upstream.ErrNoHTTP2):
-		text = " does not accept unencrypted HTTP/2; check the service's protocol"
+		text = " does not accept HTTP/2; check the service's protocol"
 	case a.call.Delivery() == upstream.Delivered:
 		text = " closed the connection before completing a response; the request may have been processed"
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -55,6 +56,8 @@ type Config struct {
 	Tables Tables
 	// Views supplies instance health and weights. If nil, all instances have full weight.
 	Views Views
+	// MTLS secures connections to instances that serve mutual TLS. If nil, requests to those fail.
+	MTLS upstream.Handshaker
 	// ServerCreds secures the host listener. If nil, it uses plain text.
 	ServerCreds credentials.TransportCredentials
 	// ServerOptions are extra options for the host listener's gRPC server.
@@ -140,11 +143,12 @@ const (
 
 // Limits for each request.
 const (
-	maxHeaderBytes    = 64 << 10
-	copyBufferSize    = 32 << 10 // bytes
-	max1xxResponses   = 32
-	maxRetries        = 2  // excluding attempts that sent nothing
-	maxUnsentAttempts = 64 // high, because many instances can exit at once
+	maxHeaderBytes      = 64 << 10
+	copyBufferSize      = 32 << 10 // bytes
+	max1xxResponses     = 32
+	maxRetries          = 2  // excluding attempts that sent nothing
+	maxUnsentAttempts   = 64 // high, because many instances can exit at once
+	maxFailedHandshakes = 16 // lower, because each costs CPU time on both sides
 )
 
 const (

@@ -27,6 +27,7 @@ type Gateway struct {
 	start        time.Time // origin of the queues' monotonic clock
 	router       *requestRouter
 	metrics      *metrics
+	handshakes   handshakeFailures
 	dirLock      *os.File
 	public       *listener.Set
 	hostListener net.Listener
@@ -50,6 +51,7 @@ func New(cfg Config) (*Gateway, error) {
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
 		metrics: m, router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 	}
+	g.router.handshaker = cfg.MTLS
 	if cfg.Metrics != nil {
 		if err := m.register(cfg.Metrics, g.router); err != nil {
 			return nil, fmt.Errorf("cannot register the gateway's metrics: %w", err)

@@ -129,6 +129,7 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	if b == nil {
 		b = &backend{queue: rt.ensureQueueLocked(key), pool: upstream.NewPool(o.GetAddress()), host: h}
 		b.protocol = view.Protocol(o.GetProtocol())
+		b.setMTLS(o.GetMtls())
 		rt.backends[o.GetInstance()] = b
 	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
 		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.Address() != o.GetAddress() {

@@ -19,7 +19,8 @@ type metrics struct {
 	unanswered      prometheus.Counter // requests abandoned at an unresponsive instance
 	totals          requestTotals
 
-	rejectedOffers *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
+	rejectedOffers    *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
+	handshakeFailures *prometheus.CounterVec // by service and reason
 }
 
 func newMetrics() *metrics {
@@ -40,6 +41,9 @@ func newMetrics() *metrics {
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances announced by a host and rejected, usually because they are not assigned to that host.",
 		}, []string{"host"}),
+		handshakeFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "fairlead_gateway_mtls_failures_total", Help: "Request attempts for which mutual TLS with the instance could not be established.",
+		}, []string{"service", "reason"}),
 	}
 }
 
@@ -113,7 +117,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 func (m *metrics) register(r prometheus.Registerer, rt *requestRouter) error {
 	for _, c := range []prometheus.Collector{
 		m.byRevision.requests, m.byRevision.calls, m.byRevision.latency,
-		m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt),
+		m.retries, m.droppedOutcomes, m.ejections, m.unanswered, m.rejectedOffers, m.handshakeFailures, newGauges(rt),
 	} {
 		if err := r.Register(c); err != nil {
 			return err

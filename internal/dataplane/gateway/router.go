@@ -25,6 +25,7 @@ type requestRouter struct {
 	subscribed    []string                 // sorted service names
 	viewSource    Views                    // may be nil
 	zone          string                   // preferred zone, if any
+	handshaker    upstream.Handshaker      // may be nil
 
 	index    atomic.Pointer[routeIndex]
 	outboxes atomic.Pointer[[]*outbox] // of the connected hosts; copy-on-write
@@ -44,6 +45,7 @@ type groupQueue struct {
 	// view is the latest view of the service, or nil.
 	view   atomic.Pointer[view.Service]
 	router *requestRouter
+	mtls   upstream.MTLS // for the instances that serve mutual TLS; immutable
 	// viewConcurrency is the route's ViewConcurrency. It is guarded by requestRouter.mu.
 	viewConcurrency int
 }
@@ -144,7 +146,7 @@ func (rt *requestRouter) awaitTableUpdate() {
 func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 	gq := rt.queues[k]
 	if gq == nil {
-		gq = &groupQueue{key: k, q: rt.newQueue(), router: rt}
+		gq = &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
 		gq.q.SetStatuses(dispatch.EndpointStatuses(rt.views[k.Service], k.Group, rt.zone))
 		gq.view.Store(rt.views[k.Service])
 		rt.queues[k] = gq

@@ -15,11 +15,15 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 		v = &view.Service{}
 	}
 	for _, e := range v.Endpoints {
-		if rt.backends[e.ID] == nil {
-			b := &backend{queue: gq, pool: upstream.NewPool(e.Address)}
+		b := rt.backends[e.ID]
+		if b == nil {
+			b = &backend{queue: gq, pool: upstream.NewPool(e.Address)}
 			b.inst = &dispatch.Instance{ID: e.ID, Revision: e.Revision, FromView: true, UserData: b}
 			rt.backends[e.ID] = b
 			gq.q.Register(b.inst)
+		}
+		if b.host == nil {
+			b.setMTLS(e.MTLS)
 		}
 	}
 	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {

@@ -55,6 +55,8 @@ type Config struct {
 	QueuedRequests func() map[string]int
 	// Saturation, if set, returns the services that are at a limit, for heartbeats.
 	Saturation func() map[string]routing.Saturation
+	// HandshakeFailures, if set, returns recent mutual TLS failures by service, for heartbeats.
+	HandshakeFailures func() map[string]routing.HandshakeFailure
 	// HTTPS, if set, returns the state of the certificates, which is sent when the pointer changes.
 	HTTPS func() *routing.HTTPSReport
 	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -249,6 +250,13 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 		for _, service := range slices.Sorted(maps.Keys(saturated)) {
 			s := saturated[service]
 			b.Saturated = append(b.Saturated, &pb.Saturation{Service: service, Requests: s.Requests, Upgrades: s.Upgrades})
+		}
+	}
+	if c.cfg.HandshakeFailures != nil {
+		for service, f := range c.cfg.HandshakeFailures() {
+			// The error can quote a peer's certificate, and a large or invalid string would end the stream.
+			text := strings.ToValidUTF8(fmt.Sprintf("%.300s", f.Error), "?")
+			b.HandshakeFailures = append(b.HandshakeFailures, &pb.HandshakeFailure{Service: service, Instance: f.Instance, Reason: f.Reason, Error: text})
 		}
 	}
 	if c.cfg.QueuedRequests != nil {

@@ -124,7 +124,11 @@ func activators(v routetable.Visibility, gateways routing.GatewayListeners) []st
 
 // Activators returns those of the gateways' listeners that can wake the service.
 func (s State) Activators(service string, gateways routing.GatewayListeners) []string {
-	return activators(s.cache.visibility(s.cache.snapshot(service)), gateways)
+	snapshot := s.cache.snapshot(service)
+	if snapshot.UsesMTLS() { // clients would call the activators in plaintext
+		return nil
+	}
+	return activators(s.cache.visibility(snapshot), gateways)
 }
 
 // activatorCheck returns the function for ClusterState.ActivatorProblem.

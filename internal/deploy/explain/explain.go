@@ -55,7 +55,7 @@ func Explain(input Input) Report {
 		{"sleep", e.describeSleep()},
 		{"differences", append(e.differences(), e.nextStepLines()...)},
 		{"revisions", e.describeRevisions()},
-		{"actions", slices.Concat(e.ServiceAlerts, e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
+		{"actions", slices.Concat(e.ServiceAlerts, e.handshakeAlerts(), e.saturation(), e.actions(), e.unenforcedLimits(), e.OtherAlerts)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
@@ -134,6 +134,8 @@ func (e *explainer) summary() alert.Alert {
 		return e.describeRequestQueues()[0].Append(" {cause}", e.queueCauses()[0].Message)
 	case busy:
 		a = describeSagaState(r)
+	case len(e.handshakeAlerts()) > 0:
+		return e.handshakeAlerts()[0]
 	case len(e.saturation()) > 0:
 		return e.saturation()[0]
 	case blocked:

@@ -26,6 +26,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 		Instance: inst.proc, Addr: inst.addr, Template: inst.rec.Assignment.Template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
 		Urgent: sv.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
+		Service: inst.rec.Assignment.Service, Credential: sv.cfg.Identities.Credential,
 		HostNames: func() []string { return sv.probeHostNames(inst) },
 		Report: func(status probes.Status, requested bool) {
 			var lines []string

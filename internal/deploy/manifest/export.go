@@ -30,7 +30,7 @@ func Export(w io.Writer, s *fairleadv1.Service) error {
 			Source: t.Source, Artifact: t.Artifact, Instances: int(s.GetInstances()), HostNames: s.GetHostNames(),
 			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
 			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout,
-			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
+			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS,
 		},
 	}
 	doc.Spec.Template = revisionTemplate{

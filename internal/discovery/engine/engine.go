@@ -129,6 +129,9 @@ type Config struct {
 	Publisher Publisher
 	// Acks tracks which views the clients have acknowledged. It may be nil.
 	Acks AckTracker
+	// Revocations returns the revoked identities, as sorted ROLE/NAME, and a channel that is closed when
+	// they next change. It may be nil.
+	Revocations func() ([]string, <-chan struct{})
 	// Now returns the wall-clock time. It does not pace ticks. The default is time.Now.
 	Now     func() time.Time
 	Logger  *slog.Logger         // optional

@@ -76,6 +76,7 @@ func (e *Engine) diffSources(useCache bool) (_ []inventory.ScopeStatus, _ []inve
 
 // trackInstance schedules probes for an instance and starts to accept health reports about it.
 func (ls *leaderState) trackInstance(x registry.Instance) {
+	x.MTLS = x.ServesMTLS(ls.settings.policy(x.Service).MTLS)
 	ls.probes.Track(x, ls.settings.effectiveContract(x.Service))
 	ls.acceptEvidenceFor(x)
 }

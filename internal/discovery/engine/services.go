@@ -35,6 +35,7 @@ func (m serviceMap) get(name string) *serviceState {
 func (ls *leaderState) applySettings(name string) {
 	ls.services[name] = ls.services.get(name)
 	ls.eval.SetService(name, ls.settings.effectiveContract(name), ls.settings.policy(name).Guard.Policy())
+	ls.eval.SetMTLSPolicy(name, ls.settings.policy(name).MTLS)
 	ls.applyAttributes(name)
 	ls.eval.MarkDirty(name)
 }
@@ -62,6 +63,7 @@ func (ls *leaderState) syncRoutes() {
 			ls.engine.cfg.Publisher.Publish(v, viewdiff.Adds)
 		}
 	}
+	ls.syncRevocations()
 	all, at := ls.leader.Routes()
 	gateways := ls.leader.GatewayListeners()
 	if at == ls.publisher.routesSequence && gateways.Equal(ls.gateways) {
@@ -89,6 +91,23 @@ func (ls *leaderState) syncRoutes() {
 		}
 	}
 	ls.forgetServices()
+}
+
+// syncRevocations passes the revoked identities to the code that builds views, if they have changed.
+func (ls *leaderState) syncRevocations() {
+	if ls.engine.cfg.Revocations == nil {
+		return
+	}
+	if ls.revocationsChanged != nil {
+		select {
+		case <-ls.revocationsChanged:
+		default:
+			return
+		}
+	}
+	var revoked []string
+	revoked, ls.revocationsChanged = ls.engine.cfg.Revocations()
+	ls.eval.SetRevoked(revoked)
 }
 
 // forgetServices drops services that have neither a route nor an instance. Instances can outlive the

@@ -68,6 +68,8 @@ type leaderState struct {
 	latency    ejectionLatencyTracker
 	tickCount  uint64
 	lastTickAt time.Time
+
+	revocationsChanged <-chan struct{} // nil until Config.Revocations is first read
 }
 
 // startTerm rebuilds a new leader's state from stored verdicts and archived evidence. It retries

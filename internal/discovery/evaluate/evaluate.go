@@ -38,6 +38,7 @@ type Evaluator struct {
 	viewCounter     uint64              // Counter of the latest view; shared by all services, so never reused
 	dirty           map[string]bool     // services whose view may have changed
 	lastTransitions int                 // number of transitions in the previous tick
+	revoked         []string            // revoked identities, as sorted ROLE/NAME
 }
 
 // instance is the evaluator's state for one registered instance.
@@ -159,6 +160,7 @@ func (e *Evaluator) SetInstance(inst registry.Instance, savedState *eligibility.
 	inst.Service, inst.Revision, inst.Host, inst.Zone = s.name, unique.Make(inst.Revision).Value(), unique.Make(inst.Host).Value(), unique.Make(inst.Zone).Value()
 	s.needsRebuild = s.needsRebuild || inst.Revision != x.record.Revision || inst.Zone != x.record.Zone
 	x.record = inst
+	s.hadMTLSInstance = s.hadMTLSInstance || inst.MTLS
 	s.removalConfirmed = false
 	s.invalidate(x)
 	e.schedule(inst.NumericID, x, e.now+1)

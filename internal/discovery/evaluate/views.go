@@ -44,6 +44,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		target.Attributes = s.published.Attributes
 	}
 	attributes := s.attributes()
+	attributes.Revoked = e.revokedFor(s)
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
 	diff := out.Result.DiffFrom(s.published)
 	diff.StoreDigest()
@@ -221,6 +222,9 @@ type service struct {
 	activators     []string // addresses of the gateways that can wake the service
 	usesActivators bool     // the view lists them instead of the instances
 
+	mtlsPolicy      bool // the policy declares mutual TLS
+	hadMTLSInstance bool // a deployed instance has served mutual TLS in this term
+
 	removalConfirmed     bool // an instance is verified to be gone, so the view may be empty
 	awaitingReplacements bool // instances on a revoked or retired host are not replaced yet
 }
@@ -272,7 +276,7 @@ func (s *service) viewInput(x *instance) assemble.Instance {
 		Endpoint: view.Endpoint{
 			ID: x.record.ID, Revision: x.record.Revision, Address: x.record.Address, Region: s.region, Zone: x.record.Zone,
 			Weight: int(x.state.Weight), Verdict: viewVerdicts[x.state.Verdict],
-			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self,
+			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self, MTLS: x.record.ServesMTLS(s.mtlsPolicy),
 		},
 		SlowStartFactor: int(x.state.SlowStartWeight(s.params)), SlowStartDone: x.state.SlowStartDone(s.params),
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone, Overridden: x.overridden,

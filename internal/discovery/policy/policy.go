@@ -28,6 +28,7 @@ type Policy struct {
 	Owner    string            `json:"owner,omitempty"` // contact, for display
 	Labels   map[string]string `json:"labels,omitempty"`
 	Protocol view.Protocol     `json:"protocol"`
+	MTLS     bool              `json:"mtls,omitempty"` // instances that Fairlead does not deploy serve mutual TLS
 	Zones    ZonePolicy        `json:"zonePolicy"`
 	Guard    FractionGuard     `json:"guard"` // protects against ejecting too many instances
 	// Ramp, if set, overrides the health contract's slow start.
@@ -70,7 +71,11 @@ func (p Policy) WithoutDeployedFields(service string, effective Policy) (Policy,
 		return p, naming.Invalidf("omit them here, and use `fairlead deploy "+service+"` with --protocol or --label",
 			"service %s takes its protocol and labels from its deployment", service)
 	}
-	p.Protocol, p.Labels = view.HTTP, nil
+	if p.MTLS && !effective.MTLS {
+		return p, naming.Invalidf("omit it here, and use `fairlead deploy "+service+"` with --mtls",
+			"service %s takes its mtls setting from its deployment", service)
+	}
+	p.Protocol, p.Labels, p.MTLS = view.HTTP, nil, false
 	return p, nil
 }
 

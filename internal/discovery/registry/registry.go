@@ -36,6 +36,8 @@ type Instance struct {
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
+	// MTLS is true if the instance belongs to a deployed revision that serves mutual TLS.
+	MTLS bool `json:"mtls,omitempty"`
 	// Scope groups the instances of a source: by host, by lease owner or by static service.
 	Scope string `json:"scope,omitempty"`
 	// Expired means that its lease was not renewed in time.
@@ -51,6 +53,10 @@ type Instance struct {
 	// MissedListings counts the consecutive instance lists from its source that omitted the instance.
 	MissedListings int `json:"missing,omitempty"`
 }
+
+// ServesMTLS reports whether the instance serves mutual TLS, given the setting in its service's policy.
+// That does not apply to deployed instances.
+func (x Instance) ServesMTLS(policy bool) bool { return x.MTLS || policy && x.Source != Host }
 
 // Registry holds all instances, indexed so that a query's cost depends on the size of its result.
 type Registry struct {

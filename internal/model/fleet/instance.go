@@ -76,6 +76,8 @@ type Instance struct {
 	Pid         int           `json:"pid"`
 	// Task is true for an attempt at a task of a job. Service and Revision then name the job and its run.
 	Task bool `json:"task,omitempty"`
+	// MTLS is true if the instance serves mutual TLS.
+	MTLS bool `json:"mtls,omitempty"`
 	// Restarts counts the process restarts since the slot was assigned to the host.
 	Restarts          int   `json:"restarts"`
 	RestartGeneration int32 `json:"restartGeneration"` // increases with each requested service restart

@@ -77,4 +77,7 @@ type NetworkCheck struct {
 	// TLS makes the probe use TLS. As in Kubernetes, the certificate is not verified. The server name
 	// is the first host name.
 	TLS bool
+	// MTLSService, if set, makes the probe use mutual TLS and accept only the identity of this service.
+	// It overrides TLS.
+	MTLSService string
 }

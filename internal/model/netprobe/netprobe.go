@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 const (
@@ -51,6 +52,8 @@ type Target struct {
 	ID        string // of the instance; optional
 	Address   string // host:port
 	UserAgent string
+	// Credential is presented by mutual TLS probes, which fail without it.
+	Credential credential.Source
 
 	acceptedName atomic.Pointer[string] // the host name of the last HTTP probe that passed
 }
@@ -74,17 +77,23 @@ func (t *Target) Check(ctx context.Context, dial Dial, c fleet.NetworkCheck) err
 
 // connect opens a connection, and completes the TLS handshake if the check uses TLS.
 func (t *Target) connect(ctx context.Context, dial Dial, c fleet.NetworkCheck, hostName string) (net.Conn, error) {
+	if c.MTLSService != "" && t.Credential == nil {
+		return nil, errors.New("cannot probe with mTLS: there is no client certificate")
+	}
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	conn, err := dial(dialCtx, "tcp", t.Address)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConnect, err)
 	}
-	if !c.TLS {
+	if !c.TLS && c.MTLSService == "" {
 		return conn, nil
 	}
 	// A probe sends no secrets, and certificates rarely name an instance's address.
 	cfg := &tls.Config{InsecureSkipVerify: true, ServerName: (&url.URL{Host: hostName}).Hostname()}
+	if c.MTLSService != "" {
+		cfg = credential.ServiceTLS(t.Credential, c.MTLSService, nil)
+	}
 	if c.HTTP2 || c.Type == fleet.ProbeGRPC {
 		cfg.NextProtos = []string{"h2"}
 	}

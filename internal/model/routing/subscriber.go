@@ -155,6 +155,8 @@ type GatewayState struct {
 	Waiting map[string]int
 	// Saturated contains the services that are at a limit, as last reported.
 	Saturated map[string]Saturation
+	// HandshakeFailures has the latest recent mutual TLS failure of each service, as last reported.
+	HandshakeFailures map[string]HandshakeFailure
 	// HTTPS is nil unless the gateway has reported an HTTPS listener.
 	HTTPS *HTTPSReport
 }
@@ -171,6 +173,13 @@ func (l GatewayListeners) Equal(other GatewayListeners) bool {
 type Saturation struct {
 	Requests bool // concurrent requests
 	Upgrades bool // upgraded connections, such as WebSockets
+}
+
+// HandshakeFailure is a gateway's failure to establish mutual TLS with an instance.
+type HandshakeFailure struct {
+	Instance string
+	Reason   string // wrong-identity, untrusted, expired, revoked, rejected or handshake
+	Error    string
 }
 
 // SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.

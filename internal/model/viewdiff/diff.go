@@ -110,7 +110,8 @@ func EqualAttributes(a, b *view.Attributes) bool {
 	return a.Protocol == b.Protocol && a.Owner == b.Owner && maps.Equal(a.Labels, b.Labels) &&
 		slices.Equal(a.Callers, b.Callers) && a.AnyZone == b.AnyZone && a.GuardFloor == b.GuardFloor &&
 		slices.EqualFunc(a.Tags, b.Tags, equalTag) && slices.EqualFunc(a.Shares, b.Shares, equalShare) &&
-		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) && a.Unrecognized == b.Unrecognized
+		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) &&
+		slices.Equal(a.Revoked, b.Revoked) && a.Unrecognized == b.Unrecognized
 }
 
 func equalTag(a, b view.Tag) bool {

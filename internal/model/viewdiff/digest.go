@@ -84,7 +84,7 @@ func endpointDigest(e *view.Endpoint) Digest {
 	return Hash(append(make(canonical.Message, 0, 256), 'e'). // type tag, then view.proto's fields
 									Text(1, e.ID).Text(2, e.Revision).Text(3, e.Address).Text(4, e.Zone).
 									Int(5, int64(e.Weight)).Int(6, int64(VerdictNumber(e.Verdict))).Bool(7, e.HealthUnknown).
-									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Raw(e.Unrecognized))
+									Text(8, e.Region).Int(9, int64(e.RemovalReason)).Bool(10, e.MTLS).Raw(e.Unrecognized))
 }
 
 // statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
@@ -107,7 +107,7 @@ func attributesDigest(a *view.Attributes) Digest {
 	for _, s := range a.Shares {
 		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
 	}
-	return Hash(m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).Raw(a.Unrecognized))
+	return Hash(m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked).Raw(a.Unrecognized))
 }
 
 // verdictsByNumber is indexed by protobuf enum number, where 0 means unspecified.

@@ -29,7 +29,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
-			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero,
+			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 		})
 	}
 	return p
@@ -58,7 +58,8 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
-			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Unrecognized: unknownFields(a),
+			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
+			Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil
@@ -68,7 +69,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 	return withUnknownFields(e.Unrecognized, &pb.Endpoint{
 		Id: e.ID, Revision: e.Revision, Address: e.Address, Region: e.Region, Zone: e.Zone,
 		Weight: clampUint32(e.Weight), Verdict: pb.Verdict(viewdiff.VerdictNumber(e.Verdict)),
-		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason),
+		HealthUnknown: e.HealthUnknown, RemovalReason: pb.RemovalReason(e.RemovalReason), Mtls: e.MTLS,
 	})
 }
 
@@ -93,7 +94,7 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 	return view.Endpoint{
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
-		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason),
+		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls,
 	}
 }
 
@@ -186,6 +187,6 @@ func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 	return &pb.ResolvedEndpoint{
 		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
-		Region: e.Region, RemovalReason: e.RemovalReason.String(),
+		Region: e.Region, RemovalReason: e.RemovalReason.String(), Mtls: e.MTLS,
 	}
 }

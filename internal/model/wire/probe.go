@@ -29,10 +29,13 @@ func ProbeFromProto(p *pb.Probe) fleet.Probe {
 
 // NetworkCheckProto converts a check to its protobuf form.
 func NetworkCheckProto(c fleet.NetworkCheck) *pb.ProbeCheck {
-	return &pb.ProbeCheck{Probe: ProbeProto(c.Probe), HostNames: c.HostNames, Http2: c.HTTP2, Tls: c.TLS}
+	return &pb.ProbeCheck{Probe: ProbeProto(c.Probe), HostNames: c.HostNames, Http2: c.HTTP2, Tls: c.TLS, MtlsService: c.MTLSService}
 }
 
 // NetworkCheck converts a check from its protobuf form.
 func NetworkCheck(c *pb.ProbeCheck) fleet.NetworkCheck {
-	return fleet.NetworkCheck{Probe: ProbeFromProto(c.GetProbe()), HostNames: c.GetHostNames(), HTTP2: c.GetHttp2(), TLS: c.GetTls()}
+	return fleet.NetworkCheck{
+		Probe: ProbeFromProto(c.GetProbe()), HostNames: c.GetHostNames(), HTTP2: c.GetHttp2(),
+		TLS: c.GetTls(), MTLSService: c.GetMtlsService(),
+	}
 }

@@ -59,6 +59,7 @@ func (d *Dir) Reload() error {
 		d.err = fmt.Errorf("cannot use the identity in %s: %w; expected a directory written by "+
 			"`fairlead identity` (hosts, gateways and probers manage their own identities)", d.dir, err)
 	case err != nil:
+		d.stats = nil // read again: a host grants a container access to new files just after writing them
 		d.err = fmt.Errorf("cannot use the identity in %s: %w", d.dir, err)
 	default:
 		d.loaded, d.err = c, nil

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,7 +14,7 @@ import (
 )
 
 // ErrRevoked reports that an identity is revoked.
-var ErrRevoked = errors.New("identity is revoked")
+var ErrRevoked = credential.ErrRevoked
 
 // RevocationList is one process's set of revoked identities, as ROLE/NAME. Entries are never removed,
 // so lists can be merged in any order and restoring a backup cannot undo a revocation. The zero value

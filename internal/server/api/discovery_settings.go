@@ -103,13 +103,13 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(effective, out))
 }
 
-// withDeployedFields returns p with the protocol and labels of the service, if it is deployed.
+// withDeployedFields returns p with the protocol, labels and mTLS setting of the service, if it is deployed.
 func (a *discoveryAPI) withDeployedFields(ctx context.Context, name string, p policy.Policy) (_ policy.Policy, deployed bool, err error) {
 	s, ix, err := a.state.AccessRecords(ctx, name)
 	if err != nil || !s.Deployed() {
 		return p, false, err
 	}
-	p.Protocol, p.Labels = s.Protocol(), ix.Labels(s)
+	p.Protocol, p.Labels, p.MTLS = s.Protocol(), ix.Labels(s), s.UsesMTLS()
 	return p, true, nil
 }
 

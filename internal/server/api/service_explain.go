@@ -67,7 +67,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	health := a.health.registeredHealth(name)
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
 	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
-		a.healthFindings(name, nil), a.clientAlerts(ctx, name))
+		explain.HandshakeAlerts(name, gateways), a.healthFindings(name, nil), a.clientAlerts(ctx, name))
 	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}

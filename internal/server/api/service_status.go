@@ -71,7 +71,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	https := a.access.https(name)
 	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
 	out.Revisions = revisionsProto(revisions, catalog)
-	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways))
+	limits := slices.Concat(cluster.ShortageAlerts(name), explain.SaturationAlerts(name, cluster.Gateways),
+		explain.HandshakeAlerts(name, cluster.Gateways))
 	for _, r := range revisions {
 		if catalog.Serves(r.Name) {
 			out.Queue = r.Template.Queue

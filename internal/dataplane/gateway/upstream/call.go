@@ -32,7 +32,7 @@ const (
 
 // Call is one request to an instance. Set the exported fields, call Do once, and then call Close.
 type Call struct {
-	// HTTP2 selects unencrypted HTTP/2 instead of HTTP/1.1.
+	// HTTP2 selects HTTP/2 instead of HTTP/1.1.
 	HTTP2 bool
 	// VerifyIdle spends a system call to check that an idle HTTP/1.1 connection is still open.
 	// Otherwise a very recent close can go unnoticed and fail the request.
@@ -94,7 +94,9 @@ func (c *Call) doHTTP1(req *http.Request) (*http.Response, error) {
 	}
 	// net/http has stopped writing, so the count is final.
 	c.responding = conn.received.Load() > received
-	if conn.sent.Load() == sent {
+	if rejection := conn.rejection.Load(); rejection != nil {
+		c.delivery, err = Unreachable, rejection
+	} else if conn.sent.Load() == sent {
 		c.delivery = Declined
 	} else if c.responding && !conn.readFailed.Load() && !errors.Is(err, ErrMalformed) {
 		err = fmt.Errorf("%w: %.200v", ErrMalformed, err)

@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -10,6 +11,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
@@ -45,6 +48,10 @@ type conn struct {
 	http2    bool
 	client   *http.ClientConn
 
+	mtls       *MTLS                          // nil unless the connection uses mutual TLS
+	releaseTLS func()                         // set with mtls
+	rejection  atomic.Pointer[HandshakeError] // set if the instance rejected the gateway's certificate
+
 	// Guarded by pool.mu.
 	streams  int
 	lastUsed time.Time
@@ -64,14 +71,19 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	stream, err := p.origin.secure(ctx, tcp, http2)
+	c := &conn{
+		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
+		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
+	}
+	if c.mtls != nil {
+		err = c.mtls.secure(ctx, c)
+	} else {
+		c.Conn, err = p.origin.secure(ctx, tcp, http2)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &conn{
-		Conn: stream, socket: tcp.(*net.TCPConn),
-		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
-	}, nil
+	return c, nil
 }
 
 // handshake starts HTTP on the socket. For HTTP/2, it waits for the server's stream limit.
@@ -88,6 +100,9 @@ func (c *conn) handshake(ctx context.Context) (err error) {
 	case <-c.settled:
 		return nil
 	case <-c.closed:
+		if rejection := c.rejection.Load(); rejection != nil {
+			return rejection
+		}
 		return ErrNoHTTP2
 	case <-ctx.Done():
 		return ctx.Err()
@@ -108,6 +123,9 @@ func (c *conn) Read(b []byte) (int, error) {
 	}
 	if err != nil {
 		c.readFailed.Store(true)
+		if c.mtls != nil && c.received.Load() == 0 && credential.IsRejection(err) {
+			c.rejection.Store(&HandshakeError{err})
+		}
 	}
 	return n, err
 }
@@ -125,13 +143,21 @@ func (c *conn) Write(b []byte) (int, error) {
 }
 
 // CloseWrite half-closes an upgraded connection.
-func (c *conn) CloseWrite() error { return c.socket.CloseWrite() }
+func (c *conn) CloseWrite() error {
+	if secure, ok := c.Conn.(*tls.Conn); ok {
+		return errors.Join(secure.CloseWrite(), c.socket.CloseWrite())
+	}
+	return c.socket.CloseWrite()
+}
 
 // Close is idempotent and safe for concurrent use.
 func (c *conn) Close() (err error) {
 	c.closeOnce.Do(func() {
 		err = c.socket.Close() // closing the TLS layer could block
 		close(c.closed)
+		if c.releaseTLS != nil {
+			c.releaseTLS()
+		}
 		c.pool.forget(c)
 		// RoundTrip does not return while net/http is blocked reading the request body.
 		if body := c.body.Load(); body != nil {

@@ -35,11 +35,7 @@ func (o *origin) secure(ctx context.Context, socket net.Conn, http2 bool) (net.C
 	if o == nil || o.url.Scheme != "https" {
 		return socket, nil
 	}
-	protocol := "http/1.1"
-	if http2 {
-		protocol = "h2"
-	}
-	c := tls.Client(socket, &tls.Config{ServerName: o.url.Hostname(), RootCAs: o.roots, NextProtos: []string{protocol}})
+	c := tls.Client(socket, &tls.Config{ServerName: o.url.Hostname(), RootCAs: o.roots, NextProtos: []string{alpn(http2)}})
 	if err := c.HandshakeContext(ctx); err != nil {
 		socket.Close()
 		return nil, err

@@ -37,6 +37,7 @@ type Pool struct {
 
 	reads, bytes atomic.Uint64
 	draining     atomic.Bool
+	mtls         atomic.Pointer[MTLS] // nil means no mutual TLS
 
 	mu     sync.Mutex
 	open   map[*conn]struct{}
@@ -64,7 +65,7 @@ func (p *Pool) FlushBytes() uint64 { return p.bytes.Swap(0) }
 // acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.
 func (p *Pool) acquireHTTP1(ctx context.Context, verify bool) (*conn, error) {
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
-		if time.Since(c.lastUsed) < MaxIdle && (!verify || c.quiet()) && c.client.Reserve() == nil {
+		if time.Since(c.lastUsed) < MaxIdle && c.mtls == p.mtls.Load() && (!verify || c.quiet()) && c.client.Reserve() == nil {
 			return c, nil
 		}
 		c.Close()
@@ -124,7 +125,7 @@ func (p *Pool) reserveStream() *conn {
 		free, used := c.client.Available(), c.client.InFlight()
 		p.mu.Lock()
 		_, open := p.open[c]
-		ok := open && free > 0 && c.streams < free+used
+		ok := open && c.mtls == p.mtls.Load() && free > 0 && c.streams < free+used
 		if ok {
 			c.streams++
 		}

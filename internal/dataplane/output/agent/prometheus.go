@@ -52,6 +52,9 @@ func targetGroups(v *view.Service) []targetGroup {
 		if u, err := url.Parse(e.Address); err == nil && strings.Contains(e.Address, "://") {
 			g.Targets[0], g.Labels["__scheme__"] = u.Host, u.Scheme
 		}
+		if e.MTLS {
+			g.Labels["__scheme__"], g.Labels[prefix+"mtls"] = "https", "true"
+		}
 		for key, value := range v.Labels {
 			g.Labels[prefix+"label_"+invalidInLabelName.ReplaceAllString(key, "_")] = value
 		}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
 	"slices"
@@ -32,15 +33,16 @@ func (a *Agent) getResolve(w http.ResponseWriter, r *http.Request) {
 
 // getPick handles GET /v1/pick/SERVICE.
 func (a *Agent) getPick(w http.ResponseWriter, r *http.Request) {
-	q, err := parseQuery(r, "wait", "exclude", "revision", "tag", "verified", "retry")
+	q, err := parseQuery(r, "wait", "exclude", "revision", "tag", "verified", "retry", "mtls")
 	m := &fairleadv1.PickRequest{Service: r.PathValue("service"), Exclude: q["exclude"], Revision: q.Get("revision"), Tag: q.Get("tag"), Verified: q.Get("verified")}
 	if err == nil {
 		m.Wait, err = parseWait(q)
 	}
-	if text := q.Get("retry"); err == nil && text != "" {
-		if m.Retry, err = strconv.ParseBool(text); err != nil {
-			err = errcode.New(errcode.Invalid, "use retry=true or retry=false", "invalid value %q for retry", text)
-		}
+	if err == nil {
+		m.Retry, err = parseBool(q, "retry")
+	}
+	if err == nil {
+		m.Mtls, err = parseBool(q, "mtls")
 	}
 	if err != nil {
 		a.reply(w, "Pick", nil, err)
@@ -48,6 +50,15 @@ func (a *Agent) getPick(w http.ResponseWriter, r *http.Request) {
 	}
 	resp, err := a.Pick(r.Context(), connect.NewRequest(m))
 	a.reply(w, "Pick", messageOrNil(resp), err)
+}
+
+// parseBool returns the value of a query parameter, which is false if it is omitted.
+func parseBool(q url.Values, name string) (bool, error) {
+	value, err := strconv.ParseBool(cmp.Or(q.Get(name), "false"))
+	if err != nil {
+		return false, errcode.New(errcode.Invalid, "use "+name+"=true or "+name+"=false", "invalid value %q for %s", q.Get(name), name)
+	}
+	return value, nil
 }
 
 // postOutcomes handles POST /v1/outcomes, whose body is a JSON ReportRequest.

@@ -49,6 +49,11 @@ func (a *Agent) Pick(ctx context.Context, req *connect.Request[fairleadv1.PickRe
 	if err != nil {
 		return nil, pickError(err)
 	}
+	if p.MTLS() && !m.GetMtls() {
+		p.Done(resolver.Unknown)
+		return nil, errcode.New(errcode.Invalid, "pick with mtls=true, and use mutual TLS for each endpoint that has mtls set",
+			"service %s requires mTLS", m.GetService())
+	}
 	e := p.Endpoint()
 	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Host: p.Host(), Pick: a.picks.add(workload, m.GetService(), p)}
 	if r.View != nil {

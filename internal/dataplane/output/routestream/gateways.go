@@ -111,7 +111,13 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	if report := b.GetHttps(); report != nil {
 		m.state.HTTPS = wire.HTTPSReport(report)
 	}
-	m.state.Waiting, m.state.Saturated = nil, nil
+	m.state.Waiting, m.state.Saturated, m.state.HandshakeFailures = nil, nil, nil
+	for _, x := range b.GetHandshakeFailures() {
+		if m.state.HandshakeFailures == nil {
+			m.state.HandshakeFailures = map[string]routing.HandshakeFailure{}
+		}
+		m.state.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
+	}
 	for _, x := range b.GetSaturated() {
 		if m.state.Saturated == nil {
 			m.state.Saturated = map[string]routing.Saturation{}

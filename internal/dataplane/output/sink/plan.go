@@ -23,6 +23,7 @@ const (
 	ScaledToZero         remote.Reason = "ScaledToZero"
 	CallerDenied         remote.Reason = "CallerDenied"
 	UnsupportedEndpoints remote.Reason = "UnsupportedEndpoints"
+	MTLSRequired         remote.Reason = "MTLSRequired"
 	TooManyEndpoints     remote.Reason = "TooManyEndpoints"
 	SplitIgnored         remote.Reason = "SplitIgnored"
 	Lagging              remote.Reason = "Lagging"
@@ -85,6 +86,23 @@ func desiredEntries(v *view.Service, t Traits) (weights, []Problem) {
 			Remedy: "run `fairlead instances " + v.Name + "`",
 		}}
 	}
+	if slices.ContainsFunc(targets, requiresMTLS) {
+		want, problems := weights{}, []Problem(nil)
+		if targets = slices.DeleteFunc(targets, requiresMTLS); len(targets) > 0 {
+			want, problems = entriesFor(v, targets, t)
+		}
+		return want, append(problems, Problem{
+			Reason: MTLSRequired, Message: "endpoints that require mTLS are omitted, because the destination's clients would call them without it",
+			Remedy: "send the requests to a gateway",
+		})
+	}
+	return entriesFor(v, targets, t)
+}
+
+func requiresMTLS(t balance.Target) bool { return t.MTLS }
+
+// entriesFor returns the entries for some of v's endpoints. targets must not be empty.
+func entriesFor(v *view.Service, targets []balance.Target, t Traits) (weights, []Problem) {
 	if t.FixedPort && v.Deployed {
 		return nil, []Problem{{
 			Reason: UnsupportedEndpoints, Message: "the instances have dynamic ports, which address records cannot hold",

@@ -69,11 +69,11 @@ func loadAssignment(v *view.Service, t target, clientZone string) (_ *endpointv3
 }
 
 // socketAddress returns an endpoint's IP address and port, or the zero value if it has a host name or
-// needs TLS. Clients reject a whole list that has such an address.
+// needs TLS. Clients reject a whole list that has a host name, and would call the others in plaintext.
 func socketAddress(e *view.Endpoint) netip.AddrPort {
 	host, port, ok := balance.HostPort(e.Address)
 	ip, err := netip.ParseAddr(host)
-	if !ok || err != nil || ip.Zone() != "" {
+	if !ok || err != nil || ip.Zone() != "" || e.MTLS {
 		return netip.AddrPort{}
 	}
 	return netip.AddrPortFrom(ip, port)
@@ -238,7 +238,7 @@ func endpointsResource(v *view.Service, t target, clientZone string) *resource {
 	assignment, omitted := loadAssignment(v, t, clientZone)
 	r := newResource(assignment, t.service)
 	if omitted > 0 {
-		r.warning = fmt.Sprintf("xDS omits endpoints whose address is not IP:PORT (%d omitted)", omitted)
+		r.warning = fmt.Sprintf("xDS omits endpoints that require mTLS or whose address is not IP:PORT (%d omitted)", omitted)
 	}
 	return r
 }

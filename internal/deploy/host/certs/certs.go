@@ -33,6 +33,8 @@ type Issuer struct {
 	// Bundle returns the CAs that the host trusts, in PEM. Certificates issued with a different bundle
 	// are replaced. If nil, that check is skipped.
 	Bundle func() ([]byte, error)
+	// Credential is the host's own, which it presents when it probes an instance that serves mutual TLS.
+	Credential credential.Source
 }
 
 const (
@@ -206,7 +208,7 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
 func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
-	return Issuer{Bundle: keys.Bundle, Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
+	return Issuer{Bundle: keys.Bundle, Credential: keys, Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
 		for _, address := range servers {
 			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
 				return cert, bundle, err

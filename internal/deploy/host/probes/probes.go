@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 // diagnosisInterval is the time between searches for why a new instance is not listening.
@@ -31,6 +32,10 @@ type Config struct {
 	Instance Instance
 	Addr     netip.AddrPort
 	Template service.Template
+	// Service is the identity that the instance must have, and Credential the one to present to it, if
+	// the template has mutual TLS.
+	Service    string
+	Credential credential.Source
 	// HostNames returns the host names that probes may send.
 	HostNames func() []string
 	// WasReady is true if the instance became ready before the host restarted.
@@ -68,7 +73,7 @@ type result struct {
 // Run checks an instance until ctx is done. A slow probe does not delay the others.
 func Run(ctx context.Context, cfg Config) {
 	m := &monitor{
-		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host"},
+		Config: cfg, target: netprobe.Target{Address: cfg.Addr.String(), UserAgent: "fairlead-host", Credential: cfg.Credential},
 		nextDiagnosis: time.Now().Add(diagnosisInterval / 2), results: make(chan result, 3),
 	}
 	m.state = newState(&m.Config, time.Now())
@@ -141,7 +146,11 @@ func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.Socket
 		// A container's port forwarder, or an unrelated program, might accept the connection.
 		err = errors.New(cmp.Or(socket.Detail, "the instance is not listening"))
 	default:
-		err = m.target.Check(ctx, m.Dial, m.Template.NetworkCheck(p, m.HostNames()))
+		check := m.Template.NetworkCheck(p, m.HostNames())
+		if m.Template.MTLS {
+			check.MTLSService = m.Service
+		}
+		err = m.target.Check(ctx, m.Dial, check)
 	}
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("timed out after %s", p.Timeout)

@@ -85,6 +85,8 @@ func (a Autoscaling) validate(t Template) error {
 		return naming.Invalidf("deploy it with --queue, or give it a fixed count", "a pool without a queue has no backlog to scale by")
 	case a.Min == 0 && t.EffectiveProtocol() == view.TCP:
 		return naming.Invalidf("set --min-instances to 1 or more", "a tcp service cannot scale to zero, because gateways cannot hold its connections")
+	case a.Min == 0 && t.MTLS:
+		return naming.Invalidf("set --min-instances to 1 or more", "an mTLS service cannot scale to zero, because its clients would have to wake it through a gateway without mTLS")
 	}
 	return nil
 }

@@ -48,6 +48,7 @@ func (t Template) checkKind() error {
 		set  bool
 	}{
 		{"a protocol", t.Protocol != ""},
+		{"mTLS", t.MTLS},
 		{"a container port", t.Container.Port != 0},
 		{"a concurrency limit", t.Concurrency != 0},
 		{"a request timeout", t.RequestTimeout != 0},

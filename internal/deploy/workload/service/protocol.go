@@ -37,3 +37,15 @@ func (s *Snapshot) Protocol() view.Protocol {
 	}
 	return t.EffectiveProtocol()
 }
+
+// UsesMTLS reports whether the requested revision, or any that is routed, serves mutual TLS.
+func (s *Snapshot) UsesMTLS() bool {
+	for _, split := range s.Routes.Value.Current.Splits {
+		for _, name := range split.Allowed {
+			if s.Revision(name).Value.Template.MTLS {
+				return true
+			}
+		}
+	}
+	return s.Desired.Value.Template.MTLS
+}

@@ -41,6 +41,7 @@ type Template struct {
 	User      string        `json:"user,omitempty"`
 	Resources Resources     `json:"resources,omitzero"`
 	Protocol  view.Protocol `json:"protocol,omitempty"` // empty means HTTP/1.1
+	MTLS      bool          `json:"mtls,omitempty"`     // instances serve mutual TLS with the service's certificate
 	Probes    Probes        `json:"probes,omitzero"`
 	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
 	Concurrency    int           `json:"concurrency,omitempty"`
@@ -157,7 +158,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(22, empty.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
 			Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional))
 	}
-	return m.Text(23, string(t.Kind)).Text(24, t.Queue)
+	return m.Text(23, string(t.Kind)).Text(24, t.Queue).Bool(25, t.MTLS)
 }
 
 func (c Container) encode() canonical.Message {

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -47,6 +48,8 @@ type Config struct {
 	Report func(Sample)
 	// Dial connects to targets. The default is a net.Dialer.
 	Dial netprobe.Dial
+	// Credential is presented to targets that serve mutual TLS.
+	Credential credential.Source
 }
 
 // Prober periodically probes a set of targets.
@@ -87,7 +90,7 @@ func (p *Prober) Assign(targets []Target) {
 		state := old[t.ID]
 		if state == nil || state.Address != t.Address {
 			state = &targetState{
-				endpoint:    &netprobe.Target{ID: t.ID, Address: t.Address, UserAgent: "fairlead-prober"},
+				endpoint:    &netprobe.Target{ID: t.ID, Address: t.Address, UserAgent: "fairlead-prober", Credential: p.cfg.Credential},
 				nextProbeAt: now.Add(p.offset(t)),
 			}
 		} else {

@@ -16,6 +16,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/model/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/view"
@@ -44,6 +45,8 @@ type RoleConfig struct {
 	Dial    netprobe.Dial        // connects to targets; the default is a net.Dialer
 	Logger  *slog.Logger         // optional
 	Metrics *prometheus.Registry // optional
+	// Credential is presented to targets that serve mutual TLS.
+	Credential credential.Source
 }
 
 // Role is the prober service: it gets targets from the control plane, probes them and sends back the
@@ -69,7 +72,7 @@ func NewRole(cfg RoleConfig) *Role {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := &Role{cfg: cfg, log: cfg.Logger.With("prober", cfg.Name), out: newOutbox(), targets: map[uint32]Target{}}
 	r.probesTotal = registerMetrics(cfg.Name, cfg.Metrics, r.out)
-	r.prober = New(Config{Name: cfg.Name, Dial: cfg.Dial, Report: r.queueResult})
+	r.prober = New(Config{Name: cfg.Name, Dial: cfg.Dial, Credential: cfg.Credential, Report: r.queueResult})
 	return r
 }
 

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"time"
@@ -110,7 +111,10 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) *flee
 			check.HostNames = []string{c.Check.Host}
 		}
 	}
-	if check.Type == fleet.ProbeHTTP || check.Type == fleet.ProbeGRPC || check.TLS {
+	if x.MTLS {
+		check.Type, check.MTLSService = cmp.Or(check.Type, fleet.ProbeTCP), x.Service
+	}
+	if check.Type == fleet.ProbeHTTP || check.Type == fleet.ProbeGRPC || check.TLS || x.MTLS {
 		return &check
 	}
 	return tcpCheck

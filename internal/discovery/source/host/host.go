@@ -113,7 +113,7 @@ func instancesOnHost(h *fleet.HostState) []source.Instance {
 		out = append(out, source.Instance{
 			Instance: registry.Instance{
 				ID: i.ID, Service: i.Service, Revision: i.Revision, Slot: i.Slot,
-				Host: h.Name, Zone: h.Zone, Address: i.Address,
+				Host: h.Name, Zone: h.Zone, Address: i.Address, MTLS: i.MTLS,
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
 				Gone:        !i.State.HasProcess(),

@@ -1,0 +1,55 @@
+package credential
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+)
+
+// ErrRevoked reports that an identity is revoked.
+var ErrRevoked = errors.New("identity is revoked")
+
+// ServiceTLS returns a client configuration for the instances of a service. It presents the source's
+// current certificate, and accepts only that service in the same trust domain. check, if not nil, can
+// reject a verified certificate, for example because it is revoked.
+func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) error) *tls.Config {
+	cfg := ClientTLS(s, time.Now, "service")
+	cfg.ServerName = service
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
+		if err := verify(cs); err != nil {
+			return err
+		}
+		leaf := cs.PeerCertificates[0]
+		if subjectOf(leaf).name != service {
+			return fmt.Errorf("%w: expected service %s, got %s", ErrWrongRole, service, leaf.URIs[0])
+		}
+		if check == nil {
+			return nil
+		}
+		return check(leaf)
+	}
+	return cfg
+}
+
+// certificateAlerts are the TLS alerts with which a server rejects a client's certificate, from
+// bad_certificate to certificate_required (RFC 8446, section 6).
+var certificateAlerts = []tls.AlertError{42, 43, 44, 45, 46, 48, 49, 116}
+
+// IsRejection reports whether err means that the server rejected this client's certificate, and so
+// processed no request. In TLS 1.3, the client learns that from its first read, after the handshake.
+func IsRejection(err error) bool {
+	var op *net.OpError
+	if !errors.As(err, &op) || op.Op != "remote error" {
+		return false
+	}
+	for _, alert := range certificateAlerts {
+		if op.Err.Error() == alert.Error() { // crypto/tls does not export the type of a received alert
+			return true
+		}
+	}
+	return false
+}

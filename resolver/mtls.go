@@ -1,0 +1,68 @@
+package resolver
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+)
+
+var (
+	// ErrWrongIdentity means that an endpoint presented a valid certificate for another identity.
+	ErrWrongIdentity = credential.ErrWrongRole
+	// ErrRevoked means that an mTLS endpoint's identity, or the host that it was issued to, is revoked.
+	ErrRevoked = credential.ErrRevoked
+)
+
+// MTLS reports whether the request must use mutual TLS, with the configuration from
+// [Resolver.ClientTLS]. Packages httpresolver and grpcresolver do that automatically.
+func (p *Pick) MTLS() bool {
+	return p.endpoint != nil && (p.endpoint.MTLS || p.balancer.requireMTLS)
+}
+
+// RequiresMTLS reports whether Config.RequireMTLS lists the service.
+func (r *Resolver) RequiresMTLS(service string) bool {
+	return slices.Contains(r.cfg.RequireMTLS, service)
+}
+
+// ClientTLS returns a new configuration for connections to the mTLS endpoints of a service. It
+// presents the certificate in Config.IdentityDir, and accepts only that service's identity in the same
+// trust domain. Renewals, new trust bundles and revocations apply at the next handshake.
+//
+// Do not share a connection pool between services, because an address can pass from one to another.
+// If the resolver does not use an identity directory, every handshake fails.
+func (r *Resolver) ClientTLS(service string) *tls.Config {
+	var source credential.Source = noIdentity{}
+	if r.identity != nil {
+		source = r.identity
+	}
+	return credential.ServiceTLS(source, service, func(leaf *x509.Certificate) error {
+		balancer := (*r.balancers.Load())[service]
+		if balancer == nil {
+			return ErrNotSubscribed
+		}
+		v, _ := balancer.current()
+		if v == nil {
+			return nil
+		}
+		holders := []string{"service/" + service}
+		for _, host := range leaf.Subject.OrganizationalUnit { // the host to which it was issued
+			holders = append(holders, "host/"+host)
+		}
+		for _, id := range holders {
+			if slices.Contains(v.Revoked, id) {
+				return fmt.Errorf("%w: %s", ErrRevoked, id)
+			}
+		}
+		return nil
+	})
+}
+
+type noIdentity struct{}
+
+func (noIdentity) Current() (*credential.Credential, error) {
+	return nil, errors.New("the endpoint requires mTLS: open the resolver with Config.IdentityDir, and without Config.TLS")
+}
