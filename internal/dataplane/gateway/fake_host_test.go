@@ -13,7 +13,11 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-type instance struct{ ID, Service, Revision, RevisionUID, Group, Address, Slot, Protocol string }
+type instance struct {
+	ID, Service, Revision, RevisionUID, Group, Address, Slot, Protocol string
+
+	MTLS bool
+}
 
 // fakeHost is the host side of a real credit stream. It tracks the credits that it grants.
 type fakeHost struct {
@@ -147,6 +151,7 @@ func (h *fakeHost) offer(in instance, grant int) {
 		Instance: in.ID, Service: in.Service, Revision: in.Revision, RevisionUid: in.RevisionUID, Group: in.Group, Address: in.Address, Grant: int32(grant),
 		Protocol: in.Protocol,
 		Slot:     in.Slot,
+		Mtls:     in.MTLS,
 	}}})
 }
 

@@ -265,6 +265,8 @@ func TestPreview(t *testing.T) {
 		"address family":        {sinktest.View("10.0.0.1:80", "[fd00::1]:80"), sink.Traits{NoIPv4: true}, "[fd00::1]:80=0 UnsupportedEndpoints"},
 		"mixed ports":           {sinktest.View("10.0.0.1:81", "10.0.0.2:81", "10.0.0.3:80"), records, "1=255 2=255 UnsupportedEndpoints"},
 		"dynamic ports":         {edit(viewOf(1), func(v *view.Service) { v.Deployed = true }), records, "UnsupportedEndpoints"},
+		"mTLS":                  {edit(viewOf(1, 2), func(v *view.Service) { v.Endpoints[0].MTLS = true }), weighted, "2:80=256 MTLSRequired"},
+		"only mTLS":             {edit(viewOf(1), func(v *view.Service) { v.Endpoints[0].MTLS = true }), weighted, "MTLSRequired"},
 		"too many":              {viewOf(1, 2), sink.Traits{MaxEntries: 1}, "1:80=0 TooManyEndpoints"},
 		"scaled to zero":        {edit(viewOf(1), func(v *view.Service) { v.ScaledToZero = true }), weighted, "ScaledToZero"},
 	} {
