@@ -47,7 +47,7 @@ func repeatCall(t *testing.T, f func() error) (more, stop func()) {
 
 func TestMTLS(t *testing.T) {
 	w := newFixture(t)
-	w.up("--min-ready", "200ms")
+	up := w.up("--min-ready", "200ms")
 	identity := filepath.Join(t.TempDir(), "identity")
 	w.must("identity", "caller", "batch", "--out", identity)
 	r, err := resolver.Open(t.Context(), resolver.Config{StateDir: t.TempDir(), Servers: []string{w.api}, IdentityDir: identity})
@@ -149,15 +149,24 @@ func TestMTLS(t *testing.T) {
 	address := pick.Address()
 	pick.Done(resolver.Unknown)
 	w.must("source", "static", "set", "ledger", "--endpoint", "https://"+address)
+	w.must("expose", "ledger")
 	writeTree(t, w.data, map[string]string{"policy.yaml": "mtls: true"})
 	w.must("policy", "set", "ledger", "-f", filepath.Join(w.data, "policy.yaml"))
-	w.must("expose", "ledger")
 	explains("ledger", "wrong-identity")
 
-	t.Log("a revoked service is refused")
+	t.Log("new connections need no control plane, and adopted instances keep the setting")
+	up.kill()
+	client.CloseIdleConnections()
 	if body, err := post("vault"); !strings.Contains(body, "caller/batch") {
 		t.Errorf("response = %q, %v", body, err)
 	}
+	w.up("--min-ready", "200ms")
+	eventually(t, "the gateway to reach vault", func() bool {
+		_, body, _, _ := w.tryGet("vault", "/")
+		return strings.Contains(body, "gateway/")
+	})
+
+	t.Log("a revoked service is refused")
 	w.must("identity", "revoke", "service/vault", "--reason", "leaked")
 	explains("vault", "MTLSHandshakeFailed")
 	eventually(t, "the resolver to refuse vault", func() bool {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -108,5 +110,23 @@ func TestServiceCertificate_CannotImpersonate(t *testing.T) {
 	address = mtlstest.Serve(t, mtlstest.ServerTLS(foreign.Issue("service/web")), http.NotFoundHandler())
 	if _, err := get(address, credential.ServiceTLS(&both, "web", nil)); !errors.Is(err, credential.ErrUntrusted) {
 		t.Errorf("another trust domain: error = %v", err)
+	}
+}
+
+// A host gives a container access to a renewed key just after writing it, which changes no timestamp
+// that the reload compares.
+func TestServerConfig_ReloadsOnceKeyIsUsable(t *testing.T) {
+	ca, dir := mtlstest.NewCA(t, identity.CAOptions{}), t.TempDir()
+	address := serve(t, dir)
+	if err := ca.Files("service/web").Write(dir); err != nil {
+		t.Fatal(err)
+	}
+	for _, mode := range []os.FileMode{0o644, 0o600} {
+		if err := os.Chmod(filepath.Join(dir, credential.FileKey), mode); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := get(address, presenting(ca.Issue("caller/batch"))); (err == nil) != (mode == 0o600) {
+			t.Errorf("mode %o: error = %v", mode, err)
+		}
 	}
 }

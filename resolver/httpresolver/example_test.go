@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -48,4 +49,24 @@ func ExampleNew() {
 	body, err := io.ReadAll(resp.Body)
 	fmt.Println(string(body), err)
 	// Output: payments /pay <nil>
+}
+
+// Endpoints that require mutual TLS are called with it automatically. RequireMTLS also rules out
+// plaintext for the service's other endpoints.
+func ExampleNew_mutualTLS() {
+	r, err := resolver.Open(context.Background(), resolver.Config{
+		StateDir: "/var/lib/app", Services: []string{"payments"}, RequireMTLS: []string{"payments"},
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer r.Close()
+	client := &http.Client{Transport: httpresolver.New(r)}
+	resp, err := client.Get("http://payments/balance")
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer resp.Body.Close()
+	log.Print("served by ", resp.TLS.PeerCertificates[0].URIs[0])
 }
