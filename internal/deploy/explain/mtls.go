@@ -20,7 +20,10 @@ var handshakeAdvice = map[string]string{
 // instance of the service.
 func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.List) {
 	for _, g := range gateways {
-		if f, failed := g.State.HandshakeFailures[name]; failed && g.Reachable() {
+		if !g.Reachable() {
+			continue
+		}
+		if f, failed := g.State.HandshakeFailures[name]; failed {
 			out.Add("MTLSHandshakeFailed", "Gateway {gateway} could not establish mTLS with instance {instance} in the last minute ({cause}): {error}. "+
 				cmp.Or(handshakeAdvice[f.Reason], "Check that the instance serves TLS 1.3."), g.Name, f.Instance, f.Reason, f.Error)
 		}
