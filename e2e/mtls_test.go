@@ -154,6 +154,22 @@ func TestMTLS(t *testing.T) {
 	w.must("policy", "set", "ledger", "-f", filepath.Join(w.data, "policy.yaml"))
 	explains("ledger", "wrong-identity")
 
+	t.Log("a CA rotation fails no request, even with a handshake for each")
+	w.must("deploy", "web", "--mtls", "--env", "MTLS=1")
+	load = w.startLoad("web", "/", 1)
+	more, stop = repeatCall(t, func() error {
+		client.CloseIdleConnections()
+		_, webErr := post("web")
+		_, vaultErr := post("vault")
+		return errors.Join(webErr, vaultErr)
+	})
+	defer stop()
+	w.must("ca", "rotate")
+	eventually(t, "the old root to be retired", func() bool { return w.run("ca", "retire").code == 0 })
+	more()
+	load.finish()
+	stop()
+
 	t.Log("new connections need no control plane, and adopted instances keep the setting")
 	up.kill()
 	client.CloseIdleConnections()

@@ -1,4 +1,5 @@
 """An HTTP server that requires client certificates if $MTLS is 1."""
+import contextlib
 import http.server
 import os
 import ssl
@@ -23,17 +24,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
+def load_context(identity):
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity + "/bundle.pem")
+    context.load_cert_chain(identity + "/cert.pem", identity + "/key.pem")
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
 class Server(http.server.ThreadingHTTPServer):
     request_queue_size = 128
 
     def finish_request(self, request, address):
         if not MTLS:
             return super().finish_request(request, address)
-        identity = os.environ["FAIRLEAD_IDENTITY"]
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity + "/bundle.pem")
-        context.load_cert_chain(identity + "/cert.pem", identity + "/key.pem")
-        context.verify_mode = ssl.CERT_REQUIRED
-        with context.wrap_socket(request, server_side=True) as connection:
+        with contextlib.suppress(ssl.SSLError):  # the files do not match while they are being replaced
+            self.context = load_context(os.environ["FAIRLEAD_IDENTITY"])
+        with self.context.wrap_socket(request, server_side=True) as connection:
             super().finish_request(connection, address)
 
 
