@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -36,6 +37,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
@@ -54,6 +56,8 @@ type controlRole struct {
 	keyring     *keyring.Keyring
 	store       store.Store
 	bucket      bucket.Bucket
+	audit       *audit.Recorder
+	auditLog    *auditlog.Log
 	hosts       *hostrpc.Server
 	gateways    *routestream.Server
 	elector     *leader.Elector
@@ -82,6 +86,7 @@ type controlRole struct {
 	electionTask         *task
 	maintenanceTask      *task
 	revocationTask       *task
+	auditTask            *task
 	closers              []func() error // run in reverse order
 }
 
@@ -110,6 +115,7 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 		return err
 	}
 	c.closers = append(c.closers, c.store.Close)
+	c.store = audit.Store{Store: c.store}
 	// The CA has its own directory so that it survives the loss of the store.
 	if err := c.openCA(ctx); err != nil {
 		return err
@@ -167,7 +173,7 @@ func (c *controlRole) close() error {
 	}
 	if c.serveTask != nil {
 		c.grpc.Stop()
-		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop())
+		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop(), c.auditTask.stop())
 		c.leaderProxy.Close()
 	}
 	return errors.Join(append(errs, c.runClosers())...)

@@ -101,6 +101,7 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.SourceAPIServiceListSourcesProcedure:        false,
 	fairleadv1connect.SourceAPIServiceSetServiceSourcesProcedure:  false,
 	fairleadv1connect.SecretAPIServiceSetSecretProcedure:          false, // the leader must be able to decrypt it
+	fairleadv1connect.AuditAPIServiceVerifyAuditLogProcedure:      true,
 	fairleadv1connect.SinkAPIServiceSetSinkProcedure:              false,
 	fairleadv1connect.SinkAPIServiceDeleteSinkProcedure:           false,
 	fairleadv1connect.SinkAPIServiceListSinksProcedure:            false,
@@ -136,6 +137,10 @@ func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 			px.writeLeaderRequiredError(rw, r, errors.New(DescribeLeader(leader)))
 			return
 		}
+		// The leader also ends a call whose token was revoked, and its response gives the reason.
+		ctx, cancel := rpcauth.WithGracePeriod(r.Context())
+		defer cancel()
+		r = r.WithContext(ctx)
 		if !streaming {
 			ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 			defer cancel()
