@@ -5304,8 +5304,10 @@ type ServicePolicy struct {
 	// At most 32 labels, in Kubernetes syntax.
 	Labels           map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	DisruptionBudget *DisruptionBudget `protobuf:"bytes,110,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The instances serve mutual TLS with the service's certificate.
+	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5392,6 +5394,13 @@ func (x *ServicePolicy) GetDisruptionBudget() *DisruptionBudget {
 		return x.DisruptionBudget
 	}
 	return nil
+}
+
+func (x *ServicePolicy) GetMtls() bool {
+	if x != nil {
+		return x.Mtls
+	}
+	return false
 }
 
 // DisruptionBudget limits how many of a service's instances may be unavailable after an override. Set
@@ -6409,7 +6418,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\"G\n" +
 	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xaf\x03\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xc4\x03\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6419,7 +6428,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
 	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12J\n" +
-	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x1a9\n" +
+	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12\x13\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +

@@ -37,6 +37,8 @@ type Instance struct {
 	// Address is host:port, or a URL.
 	Address string `json:"address"`
 	Source  Source `json:"source"`
+	// MTLS is true if the instance belongs to a deployed revision that serves mutual TLS.
+	MTLS bool `json:"mtls,omitempty"`
 	// Scope groups the instances of a source: by host, by lease owner or by static service.
 	Scope string `json:"scope,omitempty"`
 	// Expired means that its lease was not renewed in time.
@@ -62,6 +64,10 @@ func (x Instance) StableName() string {
 	}
 	return cmp.Or(x.Slot, x.Address)
 }
+
+// ServesMTLS reports whether the instance serves mutual TLS, given the setting in its service's policy.
+// That does not apply to deployed instances.
+func (x Instance) ServesMTLS(policy bool) bool { return x.MTLS || policy && x.Source != Host }
 
 // Registry holds all instances, indexed so that a query's cost depends on the size of its result.
 type Registry struct {
