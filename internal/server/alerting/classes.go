@@ -1,0 +1,103 @@
+package alerting
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// Severity is how urgently an alert needs a person.
+type Severity string
+
+// The severities. They are the usual values of Alertmanager's severity label.
+const (
+	Critical Severity = "critical" // requests are failing, or soon will
+	Warning  Severity = "warning"
+	Info     Severity = "info" // listed, but never delivered
+)
+
+var severityOrder = []Severity{Critical, Warning, Info}
+
+// class determines how the alerts with one reason are delivered.
+type class struct {
+	severity Severity
+	// delay is how long the condition must last before the alert fires.
+	delay time.Duration
+	// subjects names the details that tell alerts of one reason and service apart. They become labels,
+	// so their values must not change while the condition lasts.
+	subjects string
+	// runbook is the anchor of the entry in docs/reference/runbook.md.
+	runbook string
+}
+
+// defaultClass applies to reasons that are not in classes: they are delivered, but not as critical.
+var defaultClass = class{Warning, time.Minute, "host gateway prober source sink job queue record instance", "other-alerts"}
+
+// classes has no delay for conditions that their component already reports only once they have lasted.
+var classes = map[alert.Reason]class{
+	"NoHealthyInstances":    {Critical, 10 * time.Second, "", "no-healthy-instances"},
+	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},
+	"HighErrorRate":         {Critical, 30 * time.Second, "", "requests-are-failing"},
+	"ClientsFailing":        {Warning, time.Minute, "", "requests-are-failing"},
+	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
+	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},
+	"SlowPropagation":       {Warning, 30 * time.Second, "", "slow-propagation"},
+	"ViewUpdatesDelayed":    {Warning, 5 * time.Minute, "", "slow-propagation"},
+	"RemovalUnconfirmed":    {Warning, 2 * time.Minute, "", "source-failing"},
+	"SourceFailing":         {Warning, time.Minute, "source", "source-failing"},
+	"SourceProblem":         {Warning, 5 * time.Minute, "source subject", "source-failing"},
+	"SinkOutOfSync":         {Warning, time.Minute, "sink", "sink-out-of-sync"},
+	"PlacementBlocked":      {Warning, 2 * time.Minute, "", "not-enough-capacity"},
+	"ScalingLimited":        {Warning, 5 * time.Minute, "revision", "not-enough-capacity"},
+	"ConcurrencySaturated":  {Warning, 2 * time.Minute, "", "not-enough-capacity"},
+	"UpgradesSaturated":     {Warning, 2 * time.Minute, "", "not-enough-capacity"},
+	"NeedsOperator":         {Warning, time.Minute, "", "operator-action-needed"},
+	"OrphanedService":       {Warning, time.Minute, "service", "operator-action-needed"},
+	"CrashLoop":             {Warning, time.Minute, "", "jobs-or-workers-failing"},
+	"ScheduledJobFailed":    {Warning, 0, "job", "jobs-or-workers-failing"},
+	"TasksExhausted":        {Warning, 0, "queue", "jobs-or-workers-failing"},
+	"InstancesUnsupervised": {Warning, 2 * time.Minute, "", "host-problem"},
+	"HostUnreachable":       {Warning, time.Minute, "host", "host-problem"},
+	"HostPartitioned":       {Warning, time.Minute, "host", "host-problem"},
+	"HostRevoked":           {Warning, time.Minute, "host", "host-problem"},
+	"HostUnhealthy":         {Warning, time.Minute, "host", "host-problem"},
+	"InvalidAssignment":     {Warning, time.Minute, "host", "host-problem"},
+	"GatewayUnreachable":    {Warning, time.Minute, "gateway", "gateway-problem"},
+	"GatewayPersistFailed":  {Warning, time.Minute, "gateway", "gateway-problem"},
+	"GatewayRouteDrift":     {Warning, time.Minute, "gateway", "gateway-problem"},
+
+	"CertificateExpired":        {Critical, 0, "host", "https-certificate"},
+	"CertificateExpiring":       {Warning, 0, "host", "https-certificate"},
+	"CertificateIssuanceFailed": {Warning, 10 * time.Minute, "host", "https-certificate"},
+	"CertificateRenewalFailed":  {Warning, 10 * time.Minute, "host", "https-certificate"},
+	"CertificateReloadFailed":   {Warning, time.Minute, "gateway", "https-certificate"},
+
+	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
+	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
+	"ProberSuspect":         {Warning, time.Minute, "prober", "health-is-not-observed"},
+	"ProbersAtCapacity":     {Warning, 5 * time.Minute, "", "health-is-not-observed"},
+
+	"StoreFull":            {Critical, 0, "", "store-problem"},
+	"StoreUnhealthy":       {Critical, 0, "", "store-problem"},
+	"UnreadableRecord":     {Warning, 0, "record", "store-problem"},
+	"JobUnreadable":        {Warning, 0, "job", "store-problem"},
+	"QueueCorrupt":         {Warning, 0, "queue", "store-problem"},
+	"StoreRestored":        {Warning, 0, "", "store-restored"},
+	"RestorePending":       {Warning, 5 * time.Minute, "", "store-restored"},
+	"RevocationsMissing":   {Critical, time.Minute, "", "store-restored"},
+	"BucketUnavailable":    {Warning, time.Minute, "", "bucket-unavailable"},
+	ReasonReceiverFailing:  {Warning, 0, "receiver", "alert-delivery-failing"},
+	reasonTest:             {severity: Info, runbook: "other-alerts"},
+	"EvidenceLimitReached": {severity: Info},
+	"LimitsNotEnforced":    {severity: Info, subjects: "host revision"},
+	"NoActivator":          {severity: Info},
+	"DrillRunning":         {severity: Info},
+	"NotLeader":            {severity: Info},
+}
+
+func classOf(reason alert.Reason) class {
+	if c, ok := classes[reason]; ok {
+		return c
+	}
+	return defaultClass
+}

@@ -1,0 +1,387 @@
+// Package alerting tracks which alerts are firing, and delivers them to Alertmanager and webhooks. It
+// runs on the leader, and evaluates alerts periodically only while a receiver exists.
+package alerting
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/keyring"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// ReasonReceiverFailing is raised when requests to one of a receiver's URLs have failed for failingAfter.
+const ReasonReceiverFailing alert.Reason = "AlertReceiverFailing"
+
+const (
+	evaluationInterval = 5 * time.Second
+	failingAfter       = time.Minute
+	// storeTimeout is how long notifications wait for their episodes to be stored. They are sent even if
+	// that fails, because the store may be the problem that they report.
+	storeTimeout       = 2 * time.Second
+	maxWritesPerCommit = 256
+	// startWait is how long a request waits for a new leader to load its state.
+	startWait = 3 * time.Second
+)
+
+// Config configures a Manager.
+type Config struct {
+	Store   store.Store
+	Keyring *keyring.Keyring
+	Region  string
+	// Observe returns all conditions that hold. ok is false if they are not known yet.
+	Observe   func() (alerts []Alert, ok bool)
+	Transport http.RoundTripper // optional, for tests
+	Log       *slog.Logger      // optional
+}
+
+// Leader is one replica's period as leader.
+type Leader interface {
+	// Apply commits a transaction, unless leadership was lost.
+	Apply(context.Context, store.Transaction) (uint64, error)
+	// LastChange returns a number that grows whenever a stored document of the given kinds changes.
+	LastChange(kinds ...string) uint64
+}
+
+// Manager lists alerts, configures receivers and delivers to them. It is safe for concurrent use.
+type Manager struct {
+	cfg  Config
+	term atomic.Pointer[term] // nil unless this replica leads
+}
+
+// New returns a Manager that is idle until Run is called.
+func New(cfg Config) *Manager {
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	return &Manager{cfg: cfg}
+}
+
+// Run delivers alerts until ctx is done.
+func (m *Manager) Run(ctx context.Context, l Leader) {
+	t := &term{cfg: m.cfg, ctx: ctx, leader: l, wake: make(chan struct{}, 1), tracker: tracker{}, outboxes: map[string]*outbox{}}
+	defer t.stop()
+	for !t.restore() {
+		if !retry.Sleep(ctx, time.Second) {
+			return
+		}
+	}
+	m.term.Store(t)
+	defer m.term.Store(nil)
+	ticker := time.NewTicker(evaluationInterval)
+	defer ticker.Stop()
+	for {
+		t.step()
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		case <-t.wake:
+		}
+	}
+}
+
+// await polls until ready returns true. It fails after startWait.
+func await(ctx context.Context, ready func() bool) error {
+	ctx, cancel := context.WithTimeout(ctx, startWait)
+	defer cancel()
+	for !ready() {
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
+			return errcode.New(errcode.Unavailable, "retry in a few seconds", "alerts are unavailable: this server is not the leader or is still starting")
+		}
+	}
+	return nil
+}
+
+func (m *Manager) leading(ctx context.Context) (t *term, err error) {
+	err = await(ctx, func() bool {
+		t = m.term.Load()
+		return t != nil && t.ctx.Err() == nil
+	})
+	return t, err
+}
+
+// List returns the alerts of a service, or all alerts if service is empty, most severe first.
+func (m *Manager) List(ctx context.Context, service string) ([]Status, error) {
+	t, err := m.leading(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if out, tracking := t.statuses(service); tracking {
+		return out, nil
+	}
+	var observed []Alert
+	if err := await(ctx, func() (ok bool) { observed, ok = m.cfg.Observe(); return ok }); err != nil {
+		return nil, err
+	}
+	once, now := tracker{}, time.Now()
+	once.observe(observed, now)
+	out := once.statuses(service)
+	for i := range out {
+		if s := &out[i]; s.Since.Equal(now) { // its component does not record when it began
+			s.Since, s.Firing = time.Time{}, true
+		}
+	}
+	return out, nil
+}
+
+// term tracks and delivers alerts during one period of leadership.
+type term struct {
+	cfg    Config
+	ctx    context.Context
+	leader Leader
+	wake   chan struct{}
+
+	// stepMu serializes evaluations and reloads. It is held during store operations, but never while
+	// waiting for a receiver. Changing tracker or outboxes needs both locks, and reading them either.
+	stepMu   sync.Mutex
+	loadedAt uint64   // Leader.LastChange before the last successful reload
+	obsolete []string // stored episodes to delete
+
+	mu             sync.Mutex
+	tracker        tracker
+	outboxes       map[string]*outbox // by receiver
+	tracking       bool               // tracker is up to date
+	unrouted       int                // deliverable alerts without a receiver
+	evaluationTime time.Duration
+}
+
+// restore loads the receivers and the episodes of earlier leaders. It returns false if the store fails.
+func (t *term) restore() bool {
+	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: KindEpisode})
+	if err != nil {
+		t.warn("cannot load the firing alerts; will retry", err)
+		return false
+	}
+	episodes := map[string][]*episode{} // by receiver
+	for _, d := range docs {
+		e := &episode{name: d.Name}
+		if json.Unmarshal(d.Body, e) != nil {
+			e = &episode{name: d.Name} // belongs to no receiver, so it is deleted
+		}
+		e.alertID = e.Alert.ID()
+		episodes[e.Receiver] = append(episodes[e.Receiver], e)
+	}
+	if !t.reload(episodes) {
+		return false
+	}
+	for name, list := range episodes {
+		if t.outboxes[name] == nil {
+			for _, e := range list {
+				t.obsolete = append(t.obsolete, e.name)
+			}
+		}
+	}
+	return true
+}
+
+func (t *term) warn(message string, err error) {
+	if t.ctx.Err() == nil {
+		t.cfg.Log.Warn(message, "error", err)
+	}
+}
+
+// reload makes the outboxes match the stored receivers. New outboxes resume the given episodes. It
+// returns false if the store fails.
+func (t *term) reload(episodes map[string][]*episode) bool {
+	at := t.leader.LastChange(KindReceiver)
+	docs, _, err := t.cfg.Store.List(t.ctx, store.Query{Kind: KindReceiver})
+	if err != nil || t.ctx.Err() != nil {
+		t.warn("cannot load the alert receivers; will retry", err)
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	removed := t.outboxes
+	t.outboxes, t.loadedAt = map[string]*outbox{}, at
+	for _, d := range docs {
+		o := removed[d.Name]
+		if delete(removed, d.Name); o == nil {
+			o = &outbox{log: t.cfg.Log.With("receiver", d.Name), episodes: episodes[d.Name]}
+			for _, e := range o.episodes {
+				if !e.resolved() {
+					t.tracker.restore(e.Alert)
+				}
+			}
+		}
+		if t.outboxes[d.Name] = o; o.receiver == nil || o.receiver.version != d.Version {
+			o.start(t.ctx, decodeReceiver(t.cfg, d))
+		}
+	}
+	for _, o := range removed {
+		o.stop()
+		for _, e := range o.episodes {
+			t.obsolete = append(t.obsolete, e.name)
+		}
+	}
+	if len(docs) == 0 {
+		clear(t.tracker)
+		t.tracking, t.unrouted = false, 0
+	}
+	return true
+}
+
+func (t *term) writeReceiver(ctx context.Context, w store.Write) error {
+	_, err := t.leader.Apply(ctx, store.Transaction{Writes: []store.Write{w}})
+	t.stepMu.Lock()
+	defer t.stepMu.Unlock()
+	t.reload(nil) // if this fails, step tries again
+	notify.Signal(t.wake)
+	return err
+}
+
+func (t *term) stop() {
+	t.stepMu.Lock()
+	defer t.stepMu.Unlock()
+	for _, o := range t.outboxes {
+		o.stop()
+	}
+}
+
+// step evaluates the alerts, stores the changes, and then lets the outboxes send them.
+func (t *term) step() {
+	t.stepMu.Lock()
+	defer t.stepMu.Unlock()
+	if t.loadedAt != t.leader.LastChange(KindReceiver) {
+		t.reload(nil)
+	}
+	if len(t.outboxes) > 0 {
+		t.evaluate()
+	}
+	if err := t.storeEpisodes(); err != nil {
+		t.warn("cannot store the firing alerts; they are delivered nevertheless", err)
+	}
+	for _, o := range t.outboxes {
+		o.release()
+	}
+}
+
+func (t *term) evaluate() {
+	now := time.Now()
+	observed, ok := t.cfg.Observe()
+	if !ok || t.ctx.Err() != nil { // components report nothing once the term has ended
+		return
+	}
+	for _, a := range failingAlerts(t.receivers()) {
+		observed = append(observed, Alert{Alert: a})
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.tracker.observe(observed, now)
+	routed, unrouted := route(t.tracker.deliverable(), t.outboxes)
+	for name, o := range t.outboxes {
+		t.obsolete = append(t.obsolete, o.update(routed[name], now)...)
+	}
+	t.tracking, t.unrouted, t.evaluationTime = true, unrouted, time.Since(now)
+}
+
+// route returns the alerts of each receiver, and the number that have none. A receiver without owners
+// gets all alerts. Those whose owner no receiver lists are routed as if they had the default owner.
+func route(alerts map[string]Alert, outboxes map[string]*outbox) (routed map[string]map[string]Alert, unrouted int) {
+	routed = map[string]map[string]Alert{}
+	var forAll []string
+	byOwner := map[string][]string{}
+	for name, o := range outboxes {
+		routed[name] = map[string]Alert{}
+		if len(o.receiver.Owners) == 0 {
+			forAll = append(forAll, name)
+		}
+		for _, owner := range o.receiver.Owners {
+			byOwner[owner] = append(byOwner[owner], name)
+		}
+	}
+	for id, a := range alerts {
+		names, listed := byOwner[a.Owner]
+		if !listed {
+			names = byOwner[DefaultOwner]
+		}
+		if names = slices.Concat(names, forAll); len(names) == 0 {
+			unrouted++
+		}
+		for _, name := range names {
+			routed[name][id] = a
+		}
+	}
+	return routed, unrouted
+}
+
+// storeEpisodes writes the episodes that have changed, and deletes those that are over.
+func (t *term) storeEpisodes() error {
+	var pending []pendingWrite
+	for _, o := range t.outboxes {
+		pending = append(pending, o.unstored()...)
+	}
+	for _, name := range t.obsolete {
+		pending = append(pending, pendingWrite{episodeDelete(name), func() { t.obsolete = t.obsolete[1:] }})
+	}
+	if len(pending) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, storeTimeout)
+	defer cancel()
+	for batch := range slices.Chunk(pending, maxWritesPerCommit) {
+		var txn store.Transaction
+		for _, w := range batch {
+			txn.Writes = append(txn.Writes, w.Write)
+		}
+		if _, err := t.leader.Apply(ctx, txn); err != nil {
+			return err
+		}
+		for _, w := range batch {
+			w.committed()
+		}
+	}
+	return nil
+}
+
+// receivers returns the state of all receivers, sorted by name. t may be nil.
+func (t *term) receivers() (out []ReceiverStatus) {
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(t.outboxes)) {
+		out = append(out, t.outboxes[name].status())
+	}
+	return out
+}
+
+// statuses returns the tracked alerts with their deliveries, or false if alerts are not being tracked.
+func (t *term) statuses(service string) ([]Status, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	deliveries := map[string][]Delivery{}
+	for _, name := range slices.Sorted(maps.Keys(t.outboxes)) {
+		t.outboxes[name].addDeliveries(deliveries)
+	}
+	out := t.tracker.statuses(service)
+	for i := range out {
+		out[i].Deliveries = deliveries[out[i].ID()]
+	}
+	return out, t.tracking || len(t.tracker) > 0
+}
+
+func failingAlerts(receivers []ReceiverStatus) (out alert.List) {
+	for _, r := range receivers {
+		for _, e := range r.Endpoints {
+			if e.Error != "" && time.Since(e.FailingSince) >= failingAfter {
+				a := alert.New(ReasonReceiverFailing, "Alerts cannot be delivered to receiver {receiver} at {address}: {error}. "+
+					"Run `fairlead alerts receiver test {receiver}`.", r.Name, e.Address, e.Error)
+				a.Since = e.FailingSince
+				out = append(out, a)
+			}
+		}
+	}
+	return out
+}

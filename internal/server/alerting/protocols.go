@@ -1,0 +1,183 @@
+package alerting
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+const (
+	defaultRunbookURL = "https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md"
+
+	requestTimeout = 10 * time.Second
+
+	// Alertmanager keeps alerts only in memory, so firing ones are sent again at resendInterval. It
+	// resolves them after alertLifetime without a resend, which outlasts a change of leader.
+	resendInterval = time.Minute
+	alertLifetime  = 15 * time.Minute
+	maxBatch       = 64 // alerts in one request to Alertmanager
+)
+
+// notification is one state of an alert, to be sent to a receiver.
+type notification struct {
+	Alert
+	phase   phase
+	endsAt  time.Time // zero while the alert fires
+	episode *episode  // only its name may be read without the outbox's lock
+}
+
+// postableAlert is an alert in Alertmanager's API.
+type postableAlert struct {
+	Labels      map[string]string `json:"labels"`
+	Annotations map[string]string `json:"annotations"`
+	StartsAt    time.Time         `json:"startsAt"`
+	EndsAt      time.Time         `json:"endsAt,omitzero"`
+}
+
+// webhookEvent is the payload of a webhook, in the structure that Standard Webhooks recommends.
+type webhookEvent struct {
+	Type      string    `json:"type"`
+	Timestamp time.Time `json:"timestamp"`
+	Data      struct {
+		ID string `json:"id"`
+		postableAlert
+	} `json:"data"`
+}
+
+func (n notification) postable(region string, spec *pb.AlertReceiverSpec) postableAlert {
+	p := postableAlert{Labels: n.subjectLabels(), StartsAt: n.Since.UTC(), EndsAt: n.endsAt.UTC()}
+	if n.phase == phaseResolved && p.EndsAt.Before(p.StartsAt) { // the leaders' clocks differ
+		p.EndsAt = p.StartsAt
+	}
+	p.Labels["owner"], p.Labels["severity"], p.Labels["region"] = n.Owner, string(n.Severity()), region
+	p.Annotations = map[string]string{
+		"summary":     n.Message,
+		"runbook_url": cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + classOf(n.Reason).runbook,
+	}
+	if len(n.Details) > 0 {
+		details, _ := json.Marshal(n.Details) // strings always encode
+		p.Annotations["details"] = string(details)
+	}
+	if len(n.History) > 0 {
+		p.Annotations["history"] = strings.Join(n.History, "\n")
+	}
+	return p
+}
+
+// send makes one request to an endpoint. A batch for a webhook must have one notification. The error
+// includes neither the URL nor the response's body, which may hold credentials.
+func (r *receiver) send(ctx context.Context, endpoint int, batch []notification) error {
+	spec, client, err := r.connect()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var req *http.Request
+	if spec.GetWebhook() != nil {
+		req, err = newWebhookRequest(ctx, r.cfg.Region, spec, batch[0])
+	} else {
+		req, err = newAlertmanagerRequest(ctx, r.cfg.Region, spec, endpoint, batch)
+	}
+	if err != nil {
+		return err
+	}
+	resp, err := client.Do(req)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errors.New("no response in time")
+	} else if withURL, ok := errors.AsType[*url.Error](err); ok {
+		return withURL.Err
+	} else if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	_, _ = io.CopyN(io.Discard, resp.Body, 4096) // lets the connection be reused
+	switch code := resp.StatusCode; code / 100 {
+	case 2:
+		return nil
+	case 3:
+		return fmt.Errorf("status %d, and redirects are not followed", code)
+	default:
+		return fmt.Errorf("status %d %s", code, http.StatusText(code))
+	}
+}
+
+func newPost(ctx context.Context, url string, body []byte) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	if err != nil {
+		return nil, errors.New("the URL is invalid")
+	}
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("User-Agent", "fairlead")
+	return req, nil
+}
+
+func newAlertmanagerRequest(ctx context.Context, region string, spec *pb.AlertReceiverSpec, endpoint int, batch []notification) (*http.Request, error) {
+	alerts := make([]postableAlert, len(batch))
+	for i, n := range batch {
+		n.endsAt = cmp.Or(n.endsAt, time.Now().Add(alertLifetime))
+		alerts[i] = n.postable(region, spec)
+	}
+	body, err := json.Marshal(alerts)
+	if err != nil {
+		return nil, err
+	}
+	am := spec.GetAlertmanager()
+	req, err := newPost(ctx, strings.TrimSuffix(am.GetUrls()[endpoint], "/")+"/api/v2/alerts", body)
+	switch {
+	case err != nil:
+	case am.GetUsername() != "":
+		req.SetBasicAuth(am.GetUsername(), am.GetPassword())
+	case am.GetBearerToken() != "":
+		req.Header.Set("Authorization", "Bearer "+am.GetBearerToken())
+	}
+	return req, err
+}
+
+// newWebhookRequest signs an event. Its webhook-id is the same in every attempt, by any leader.
+func newWebhookRequest(ctx context.Context, region string, spec *pb.AlertReceiverSpec, n notification) (*http.Request, error) {
+	event := webhookEvent{Type: "alert." + string(n.phase), Timestamp: cmp.Or(n.endsAt, n.Since).UTC()}
+	event.Data.ID, event.Data.postableAlert = n.ID(), n.postable(region, spec)
+	body, err := json.Marshal(event)
+	if err != nil {
+		return nil, err
+	}
+	key, err := signingKey(spec.GetWebhook().GetSecret())
+	if err != nil {
+		return nil, err
+	}
+	req, err := newPost(ctx, spec.GetWebhook().GetUrl(), body)
+	if err != nil {
+		return nil, err
+	}
+	id, timestamp := "msg_"+n.episode.name+"_"+string(n.phase), strconv.FormatInt(time.Now().Unix(), 10)
+	mac := hmac.New(sha256.New, key)
+	fmt.Fprintf(mac, "%s.%s.%s", id, timestamp, body)
+	req.Header.Set("Webhook-Id", id)
+	req.Header.Set("Webhook-Timestamp", timestamp)
+	req.Header.Set("Webhook-Signature", "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
+	return req, nil
+}
+
+func signingKey(secret string) ([]byte, error) {
+	encoded, prefixed := strings.CutPrefix(secret, "whsec_")
+	key, err := base64.StdEncoding.DecodeString(encoded)
+	if !prefixed || err != nil || len(key) < 24 || len(key) > 64 {
+		return nil, errors.New("the secret must be whsec_ followed by 24 to 64 bytes in base64")
+	}
+	return key, nil
+}
