@@ -73,6 +73,7 @@ type commands struct {
 	Instances instancesCmd `cmd:"" group:"Inspect" help:"List a service's instances and their health."`
 	Resolve   resolveCmd   `cmd:"" group:"Inspect" help:"Show the endpoints that clients route to."`
 	Logs      logsCmd      `cmd:"" group:"Inspect" help:"Print the output of a service's instances."`
+	Alerts    alertsCmd    `cmd:"" group:"Inspect" help:"List alerts, and deliver them to Alertmanager or webhooks."`
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
 	Rollout   rolloutCmd   `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
@@ -307,7 +308,7 @@ func missingNameHint(parseErr *kong.ParseError) string {
 	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "sink": "sink list", "host": "hosts"} {
+	for noun, listCmd := range map[string]string{"service": "get", "pool": "pool list", "job": "job list", "gateway": "gateways", "source": "source list", "sink": "sink list", "receiver": "alerts receiver list", "host": "hosts"} {
 		if node.Positional[0].Tag.Get("noun") == noun {
 			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}

@@ -22,6 +22,8 @@ func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun
 		result, err = resultOf(inv, cl.SetServiceSources, &fairleadv1.SetServiceSourcesRequest{Service: x.Name, Sources: spec.GetSources(), DryRun: dryRun})
 	case *fairleadv1.SinkSpec:
 		result, err = resultOf(inv, cl.SetSink, &fairleadv1.SetSinkRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
+	case *fairleadv1.AlertReceiverSpec:
+		result, err = resultOf(inv, cl.alerts.SetAlertReceiver, &fairleadv1.SetAlertReceiverRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
 	case *fairleadv1.BindingSpec:
 		result, err = resultOf(inv, cl.bindings.SetBinding, &fairleadv1.SetBindingRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
 	}

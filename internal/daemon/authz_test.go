@@ -47,6 +47,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
+	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},
 	{methods: "ReportSelf WithdrawSelf", control: "service"},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},
 	{methods: "WatchRevocations", control: "gateway relay"},

@@ -32,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
@@ -59,6 +60,7 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner

@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
@@ -146,13 +147,20 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
+	leaderStatus := status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks}
+	c.alerts = alerting.New(alerting.Config{
+		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
+		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
+	})
+	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks},
+		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		Sources:       c.sources,
 		Sinks:         c.sinks,
+		Alerts:        c.alerts,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
@@ -258,6 +266,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())
 }
+
+func (c *controlRole) runAlerts(ctx context.Context, term *leader.Term) { c.alerts.Run(ctx, term) }
 
 // proberHooks returns the callbacks that admit a prober and connect it to the discovery engine.
 func (c *controlRole) proberHooks() ingest.ProbeConfig {

@@ -56,6 +56,24 @@ func (c *Controller) ServiceAlerts(name string) (out []alert.Alert) {
 	return append(out, c.scalingAlerts(name)...)
 }
 
+// AllServiceAlerts returns an entry for every deployed service, with the alerts that follow from its
+// records and the state of the hosts. It also returns the known gateways.
+func (c *Controller) AllServiceAlerts() (map[string][]alert.Alert, []service.KnownGateway) {
+	t := c.currentTerm()
+	if t == nil {
+		return nil, nil
+	}
+	out, w := map[string][]alert.Alert{}, t.cluster.clusterState()
+	for _, s := range t.cache.serviceSnapshots() {
+		alerts := append(s.Alerts(w), c.scalingAlerts(s.Service)...)
+		if message := cmp.Or(c.NeedsOperator(s.Service), s.Catalog.Value.NeedsOperator); message != "" {
+			alerts = append(alerts, alert.Alert{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": s.Service}})
+		}
+		out[s.Service] = alerts
+	}
+	return out, w.Gateways
+}
+
 // details holds the machine-readable fields of an alert or step result, such as "host".
 type details = map[string]string
 

@@ -32,6 +32,7 @@ var integrationKinds = []integrationKind{
 	{"Source", (*fairleadv1.SourceSpec)(nil)},
 	{"ExternalService", (*fairleadv1.ExternalServiceSpec)(nil)},
 	{"Sink", (*fairleadv1.SinkSpec)(nil)},
+	{"AlertReceiver", (*fairleadv1.AlertReceiverSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
 }
 

@@ -153,7 +153,7 @@ func (ls *leaderState) recordEvent(name string, a alert.Alert) {
 
 // ServiceAlerts returns the active alerts of a service, most severe first.
 func (e *Engine) ServiceAlerts(name string) (out []alert.Alert) {
-	e.withLeaderState(func(t *leaderState) { out = t.alerts.forService(name) })
+	e.withLeaderState(func(t *leaderState) { out = t.serviceAlerts(name) })
 	return out
 }
 

@@ -68,6 +68,8 @@ type leaderState struct {
 	latency    ejectionLatencyTracker
 	tickCount  uint64
 	lastTickAt time.Time
+
+	historyAlerts *historyAlerts
 }
 
 // startTerm rebuilds a new leader's state from stored verdicts and archived evidence. It retries
@@ -172,7 +174,9 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 		}
 	}
 	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
-	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance])
+	ls.historyAlerts = newHistoryAlerts()
+	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance],
+		func(r history.Record) { ls.historyAlerts.add(r) })
 	return stored, ls.reloadSettings(ctx)
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
@@ -56,6 +57,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 		ls.mu.Lock()
 		ls.forgetServices()
 		ls.latency.dropOldFailures(time.Now())
+		ls.historyAlerts.prune(tick.Number, ls.engine.cfg.Now())
 		next := ls.reg.NextNumericID()
 		ls.mu.Unlock()
 		if err := ls.reservedIDs.reserve(ctx, ls.leader, next); err != nil {
@@ -88,6 +90,9 @@ func (ls *leaderState) applyTransition(x evaluate.Transition, at time.Time) []hi
 	ls.latency.recordEjection(x.Service, x.NumericID, x.Change, time.Now())
 	r := history.NewRecord(x, row, at)
 	ls.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
+	if a, quarantined := ls.historyAlerts.add(r); quarantined {
+		ls.recordEvent(x.Service, alert.Alert{Reason: a.Reason, Details: a.Details, Message: string(a.Reason) + ": " + a.Message})
+	}
 	return []history.Record{r}
 }
 

@@ -113,7 +113,7 @@ func FindQuarantines(records []Record) (out []Quarantine) {
 			causes = slices.DeleteFunc(causes, func(x Record) bool { return r.Tick-x.Tick >= eligibility.FlapWindow })
 			out = append(out, Quarantine{Record: r, Seconds: r.State.Quarantine.Until - r.Tick, Causes: causes})
 			delete(flaps, r.Instance)
-		case r.isFlap():
+		case r.IsFlap():
 			flaps[r.Instance] = append(flaps[r.Instance], r)
 		}
 	}
@@ -121,8 +121,8 @@ func FindQuarantines(records []Record) (out []Quarantine) {
 	return out
 }
 
-// isFlap reports whether r counts as flapping: an ejection or recovery caused by health signals.
-func (r Record) isFlap() bool {
+// IsFlap reports whether r counts as flapping: an ejection or recovery caused by health signals.
+func (r Record) IsFlap() bool {
 	out := (r.From == eligibility.Ineligible) != (r.To == eligibility.Ineligible)
 	return out && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()
 }

@@ -415,7 +415,8 @@ func newOwnershipRecord(x registry.Instance) ownership.Record {
 
 // Load initializes the Writer from stored documents, skipping corrupt ones. Both results are keyed by
 // instance ID: the latest verdict change, and the instance itself. Load must be called before Run.
-func (wr *Writer) Load(transitions, instances []store.Document) (map[string]Record, map[string]registry.Instance) {
+// It passes each verdict change to visit.
+func (wr *Writer) Load(transitions, instances []store.Document, visit func(Record)) (map[string]Record, map[string]registry.Instance) {
 	last := map[string]Record{}
 	for _, d := range transitions {
 		var x Record
@@ -424,6 +425,7 @@ func (wr *Writer) Load(transitions, instances []store.Document) (map[string]Reco
 			continue
 		}
 		wr.addToIndex(x)
+		visit(x)
 		if last[x.Instance].Tick <= x.Tick {
 			last[x.Instance] = x
 		}

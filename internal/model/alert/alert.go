@@ -22,6 +22,8 @@ type Alert struct {
 	Details map[string]string
 	// Since is when the alert was raised, or zero if unknown.
 	Since time.Time
+	// History lists the changes that led to the condition, oldest first. Most alerts have none.
+	History []string
 }
 
 var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)

@@ -79,6 +79,10 @@ var checkedByHandler = map[string]bool{
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,
 
+	"AlertReceiverSpec.alertmanager": true, // errors must not quote a credential
+	"AlertReceiverSpec.webhook":      true,
+	"AlertReceiverSpec.ca":           true,
+
 	"KubernetesProof.jwt": true, // errors must not quote a credential
 }
 

@@ -36,6 +36,7 @@ var defaultClass = class{Warning, time.Minute, "host gateway prober source sink 
 // classes has no delay for conditions that their component already reports only once they have lasted.
 var classes = map[alert.Reason]class{
 	"NoHealthyInstances":    {Critical, 10 * time.Second, "", "no-healthy-instances"},
+	"LastInstanceRemoved":   {Critical, 10 * time.Second, "", "no-healthy-instances"},
 	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},
 	"HighErrorRate":         {Critical, 30 * time.Second, "", "requests-are-failing"},
 	"ClientsFailing":        {Warning, time.Minute, "", "requests-are-failing"},

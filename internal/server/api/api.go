@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -96,6 +97,7 @@ type Config struct {
 	Registry    Registry
 	Sources     *orchestrator.Manager
 	Sinks       *sinks.Manager
+	Alerts      *alerting.Manager
 	// SourceSpec reads the sources whose clusters verify service-account tokens.
 	SourceSpec attestation.SourceFunc
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
@@ -188,6 +190,7 @@ type API struct {
 	exposures *exposureAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
+	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -232,6 +235,7 @@ func New(c Config) *API {
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.alerts = &alertAPI{c.Alerts, health}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
@@ -276,6 +280,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
+	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))

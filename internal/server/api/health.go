@@ -11,7 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
-	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -76,15 +75,6 @@ func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 		return service.InstancePending
 	}
 	return service.InstanceHealthy
-}
-
-// healthAlerts returns an alert if any of the service's instances are on unreachable hosts.
-func healthAlerts(h service.Health) (out alert.List) {
-	if h.Unreachable > 0 {
-		out.Add("InstancesUnsupervised", "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, but might not restart if they exit. Run `fairlead hosts`.",
-			h.Unreachable, h.Desired())
-	}
-	return out
 }
 
 var healthStates = map[service.HealthState]fairleadv1.HealthState{

@@ -67,7 +67,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	}
 	health := a.health.deployedHealth(catalog, routes, revisions, cluster)
 	out.Health = healthProto(health)
-	out.Alerts = conditionsProto(healthAlerts(health), a.clusterAlerts(d), a.serviceAlerts(name, catalog))
+	out.Alerts = conditionsProto(health.Alerts(), a.clusterAlerts(d), a.serviceAlerts(name, catalog))
 	https := a.access.https(name)
 	out.Alerts, out.Certificates = append(out.Alerts, conditionsProto(https.Alerts)...), conditionsProto(https.States)
 	out.Revisions = revisionsProto(revisions, catalog)

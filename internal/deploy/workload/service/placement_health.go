@@ -71,7 +71,7 @@ const minEjectedPerHost = 2
 // all of its live instances are ejected, although one of their services is healthy elsewhere.
 func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
-	if cs.Ejected == nil {
+	if cs.Ejected == nil || !cs.anyHostOnlyEjected() {
 		return unhealthy
 	}
 	healthyServices, healthyHosts := map[string]bool{}, map[string]bool{}
@@ -97,4 +97,17 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		}
 	}
 	return unhealthy
+}
+
+// anyHostOnlyEjected reports whether some host has ejected instances and no healthy one. It usually
+// needs one verdict per host, not one per instance.
+func (cs *ClusterState) anyHostOnlyEjected() bool {
+	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
+	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
+	for _, h := range cs.Hosts {
+		if slices.ContainsFunc(h.Instances, hasVerdict) && !slices.ContainsFunc(h.Instances, healthy) {
+			return true
+		}
+	}
+	return false
 }

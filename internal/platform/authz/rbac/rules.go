@@ -151,6 +151,12 @@ var rules = map[string]Rule{
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
 
+	"AlertAPIService/ListAlerts":          {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
+	"AlertAPIService/SetAlertReceiver":    writeCluster(ConfigureCluster),
+	"AlertAPIService/DeleteAlertReceiver": writeCluster(ConfigureCluster),
+	"AlertAPIService/TestAlertReceiver":   writeCluster(ConfigureCluster),
+	"AlertAPIService/ListAlertReceivers":  readCluster(ConfigureCluster),
+
 	"AdminAPIService/CreateToken":   writeCluster(ManageIdentities),
 	"AdminAPIService/ListGateways":  readCluster(ReadCluster),
 	"AdminAPIService/RetireGateway": writeCluster(OperateCluster),

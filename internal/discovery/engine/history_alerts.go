@@ -1,0 +1,125 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+)
+
+// Reasons of alerts that follow from a service's verdict changes.
+const (
+	ReasonInstanceQuarantined alert.Reason = "InstanceQuarantined"
+	ReasonLastInstanceRemoved alert.Reason = "LastInstanceRemoved"
+)
+
+const (
+	// maxQuarantineAlerts limits the alerts of one service, whose instances may all flap for one reason.
+	maxQuarantineAlerts = 10
+	// lastRemovalAlertPeriod ends an alert about a service that may have been shut down for good.
+	lastRemovalAlertPeriod = 15 * time.Minute
+)
+
+// historyAlerts derives alerts from verdict changes. A new leader adds the stored changes, and so
+// reports the same alerts as its predecessor.
+type historyAlerts struct {
+	flaps       map[string][]flap       // recent moves in and out of rotation, by instance ID
+	quarantines map[string][]quarantine // by service, oldest first; they may have ended
+	removals    map[string]alert.Alert  // the latest unplanned removal, by service
+}
+
+type flap struct {
+	tick        int64
+	description string
+}
+
+type quarantine struct {
+	alert.Alert
+	instance string
+	until    int64 // tick
+}
+
+func newHistoryAlerts() *historyAlerts {
+	return &historyAlerts{map[string][]flap{}, map[string][]quarantine{}, map[string]alert.Alert{}}
+}
+
+// add takes a service's verdict changes in order. It returns the quarantine that r starts, if any.
+func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
+	switch x := r.Registration; {
+	case x.Gone && x.EverReady && !x.Terminating && (x.Source == registry.Lease || x.Source == registry.Orchestrator):
+		a := alert.New(ReasonLastInstanceRemoved, "The last instance, {instance}, was removed without a planned stop: {cause}. "+
+			"Run `fairlead health history {service}`.", r.Instance, r.Reason, r.Service)
+		a.Since = r.At
+		h.removals[r.Service] = a
+	case x.Terminating || r.To != eligibility.Ineligible:
+		delete(h.removals, r.Service)
+	}
+	if !r.IsFlap() && !r.Quarantined {
+		return started, false
+	}
+	flaps := slices.DeleteFunc(h.flaps[r.Instance], func(f flap) bool { return r.Tick-f.tick >= eligibility.FlapWindow })
+	flaps = append(flaps, flap{r.Tick, fmt.Sprintf("%s %s -> %s: %s", r.At.UTC().Format(time.RFC3339), r.From, r.To, r.Reason)})
+	if h.flaps[r.Instance] = flaps; !r.Quarantined {
+		return started, false
+	}
+	delete(h.flaps, r.Instance)
+	until := r.State.Quarantine.Until
+	a := alert.New(ReasonInstanceQuarantined, "Instance {instance} is quarantined for {duration}, because it keeps moving in and out of rotation. "+
+		"Run `fairlead health flaps {service}`.", r.Instance, time.Duration(until-r.Tick)*time.Second, r.Service)
+	a.Since = r.At
+	for _, f := range flaps {
+		a.History = append(a.History, f.description)
+	}
+	h.quarantines[r.Service] = append(h.quarantines[r.Service], quarantine{a, r.Instance, until})
+	return a, true
+}
+
+// prune forgets what can no longer lead to an alert.
+func (h *historyAlerts) prune(tick int64, now time.Time) {
+	maps.DeleteFunc(h.flaps, func(_ string, f []flap) bool { return tick-f[len(f)-1].tick >= eligibility.FlapWindow })
+	maps.DeleteFunc(h.removals, func(_ string, a alert.Alert) bool { return now.Sub(a.Since) >= lastRemovalAlertPeriod })
+	for name, list := range h.quarantines {
+		if h.quarantines[name] = slices.DeleteFunc(list, func(q quarantine) bool { return q.until <= tick }); len(h.quarantines[name]) == 0 {
+			delete(h.quarantines, name)
+		}
+	}
+}
+
+// serviceAlerts returns the active alerts of a service, most severe first.
+func (ls *leaderState) serviceAlerts(name string) (out []alert.Alert) {
+	active := func(x registry.Instance) bool { return x.EverReady && !x.Gone && !x.Terminating }
+	if a, ok := ls.historyAlerts.removals[name]; ok && ls.engine.cfg.Now().Sub(a.Since) < lastRemovalAlertPeriod {
+		if slices.ContainsFunc(ls.reg.ByService(name), active) {
+			delete(ls.historyAlerts.removals, name)
+		} else {
+			out = append(out, a)
+		}
+	}
+	out = append(out, ls.alerts.forService(name)...)
+	limit := len(out) + maxQuarantineAlerts
+	for _, q := range ls.historyAlerts.quarantines[name] {
+		if x, ok := ls.reg.Get(q.instance); ok && active(x) && q.until > ls.eval.Now() && len(out) < limit {
+			out = append(out, q.Alert)
+		}
+	}
+	return out
+}
+
+// AllServiceAlerts returns the active alerts of all services, by service. It returns false if this
+// replica is not the leader or is still loading its state.
+func (e *Engine) AllServiceAlerts() (out map[string][]alert.Alert, ok bool) {
+	out = map[string][]alert.Alert{}
+	ok = e.withLeaderState(func(t *leaderState) {
+		for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(t.services)), maps.Keys(t.historyAlerts.removals)) {
+			if alerts := t.serviceAlerts(name); len(alerts) > 0 {
+				out[name] = alerts
+			}
+		}
+	})
+	return out, ok
+}

@@ -1,0 +1,76 @@
+package api
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
+)
+
+// alertAPI serves the RPCs that list alerts and manage their receivers.
+type alertAPI struct {
+	alerts *alerting.Manager
+	health *healthReader
+}
+
+func (a *alertAPI) ListAlerts(ctx context.Context, req *connect.Request[fairleadv1.ListAlertsRequest]) (*connect.Response[fairleadv1.ListAlertsResponse], error) {
+	name := req.Msg.GetService()
+	all, err := a.alerts.List(ctx, name)
+	if err == nil && len(all) == 0 && name != "" { // a misspelled name must not look healthy
+		if err := a.health.checkServiceExists(ctx, name); errcode.CodeOf(err) == errcode.NotFound {
+			return nil, err
+		}
+	}
+	return respond(&fairleadv1.ListAlertsResponse{Alerts: convertAll(all, alertProto)}, err)
+}
+
+func (a *alertAPI) SetAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.SetAlertReceiverRequest]) (*connect.Response[fairleadv1.SetAlertReceiverResponse], error) {
+	m := req.Msg
+	result, err := a.alerts.SetReceiver(ctx, m.GetName(), m.GetSpec(), alerting.SetOptions{By: authenticatedName(ctx), DryRun: m.GetDryRun()})
+	return respond(&fairleadv1.SetAlertReceiverResponse{Result: result}, err)
+}
+
+func (a *alertAPI) DeleteAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.DeleteAlertReceiverRequest]) (*connect.Response[fairleadv1.DeleteAlertReceiverResponse], error) {
+	return respond(&fairleadv1.DeleteAlertReceiverResponse{}, a.alerts.DeleteReceiver(ctx, req.Msg.GetName()))
+}
+
+func (a *alertAPI) ListAlertReceivers(ctx context.Context, _ *connect.Request[fairleadv1.ListAlertReceiversRequest]) (*connect.Response[fairleadv1.ListAlertReceiversResponse], error) {
+	all, err := a.alerts.Receivers(ctx)
+	return respond(&fairleadv1.ListAlertReceiversResponse{Receivers: convertAll(all, alertReceiverProto)}, err)
+}
+
+func (a *alertAPI) TestAlertReceiver(ctx context.Context, req *connect.Request[fairleadv1.TestAlertReceiverRequest]) (*connect.Response[fairleadv1.TestAlertReceiverResponse], error) {
+	results, err := a.alerts.TestReceiver(ctx, req.Msg.GetName())
+	return respond(&fairleadv1.TestAlertReceiverResponse{Endpoints: convertAll(results, alertEndpointProto)}, err)
+}
+
+func alertProto(s alerting.Status) *fairleadv1.Alert {
+	out := &fairleadv1.Alert{
+		Id: s.ID(), Reason: string(s.Reason), Service: s.Service, Owner: s.Owner, Severity: string(s.Severity()), State: "pending",
+		Since: timestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History,
+	}
+	if s.Firing {
+		out.State = "firing"
+	}
+	for _, d := range s.Deliveries {
+		out.Deliveries = append(out.Deliveries, &fairleadv1.AlertDelivery{Receiver: d.Receiver, State: d.State})
+	}
+	return out
+}
+
+func alertReceiverProto(r alerting.ReceiverStatus) *fairleadv1.AlertReceiver {
+	return &fairleadv1.AlertReceiver{
+		Name: r.Name, Type: r.Type, Owners: r.Owners, UpdatedBy: r.UpdatedBy, Endpoints: convertAll(r.Endpoints, alertEndpointProto),
+	}
+}
+
+func alertEndpointProto(e alerting.EndpointStatus) *fairleadv1.AlertEndpoint {
+	return &fairleadv1.AlertEndpoint{
+		Address: e.Address, Error: e.Error, Queued: wire.ClampInt32(e.Queued),
+		FailingSince: timestampProto(e.FailingSince), LastSuccess: timestampProto(e.LastSuccess),
+	}
+}
