@@ -33,7 +33,7 @@ type class struct {
 // defaultClass applies to reasons that are not in classes: they are delivered, but not as critical.
 var defaultClass = class{Warning, time.Minute, "host gateway prober source sink job queue record instance", "other-alerts"}
 
-// classes has no delay for conditions that their component already reports only once they have lasted.
+// classes is summarized in docs/reference/alerts.md.
 var classes = map[alert.Reason]class{
 	"NoHealthyInstances":    {Critical, 10 * time.Second, "", "no-healthy-instances"},
 	"LastInstanceRemoved":   {Critical, 10 * time.Second, "", "no-healthy-instances"},
@@ -87,10 +87,14 @@ var classes = map[alert.Reason]class{
 	"RestorePending":       {Warning, 5 * time.Minute, "", "store-restored"},
 	"RevocationsMissing":   {Critical, time.Minute, "", "store-restored"},
 	"BucketUnavailable":    {Warning, time.Minute, "", "bucket-unavailable"},
+	"AuditSealingFailed":   {Warning, time.Minute, "", "audit-log-problem"},
+	"AuditRecordsDropped":  {Warning, 0, "", "audit-log-problem"},
 	ReasonReceiverFailing:  {Warning, 0, "receiver", "alert-delivery-failing"},
 	reasonTest:             {severity: Info, runbook: "other-alerts"},
 	"EvidenceLimitReached": {severity: Info},
 	"LimitsNotEnforced":    {severity: Info, subjects: "host revision"},
+	"InstanceOverridden":   {severity: Info, subjects: "target"},
+	"OverridePending":      {severity: Info, subjects: "override"},
 	"NoActivator":          {severity: Info},
 	"DrillRunning":         {severity: Info},
 	"NotLeader":            {severity: Info},
