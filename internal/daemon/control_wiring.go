@@ -39,12 +39,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
@@ -64,6 +66,11 @@ func (c *controlRole) wireComponents() {
 		Name: "fairlead_control_forced_kills_total", Help: "Instances killed because they were still running after their grace period.",
 	})
 	c.p.ops.Registry().MustRegister(rejected, kills)
+	c.audit = audit.NewRecorder(c.store, c.p.log.With("component", "audit"))
+	c.auditLog = auditlog.New(auditlog.Config{
+		Store: c.store, Bucket: c.bucket, Recorder: c.audit, Retention: c.opts.Retention.History, Logger: c.p.log.With("component", "audit"),
+	})
+	c.p.ops.Registry().MustRegister(c.auditLog.Collectors()...)
 	secrets := &secret.Store{Records: c.store, Keyring: c.keyring}
 	c.hosts = hostrpc.New(hostrpc.Config{
 		Secrets: secrets, OnSecretFetch: newSecretFetchCounter(c.p.ops.Registry()),
@@ -94,7 +101,10 @@ func (c *controlRole) wireComponents() {
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
 		Views: watch, Acks: tracker,
-		OnDenied:     func(error) { denials.WithLabelValues("subscription").Inc() },
+		OnDenied: func(err error) {
+			denials.WithLabelValues("subscription").Inc()
+			api.Auditor{Recorder: c.audit}.OnSubscriptionDenied(err)
+		},
 		MinRateLimit: admission.MinLimit(c.opts.ReconnectFloor),
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
@@ -147,13 +157,14 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
-	leaderStatus := status.Reader{GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks}
+	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks}
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
 	})
 	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
+		Audit: c.audit, AuditLog: c.auditLog,
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
@@ -161,13 +172,14 @@ func (c *controlRole) wireComponents() {
 		Sources:       c.sources,
 		Sinks:         c.sinks,
 		Alerts:        c.alerts,
+		Address:       advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
 	})
-	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector())
+	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector(), c.api.Users.Authenticator.Collector())
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader,

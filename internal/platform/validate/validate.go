@@ -83,7 +83,9 @@ var checkedByHandler = map[string]bool{
 	"AlertReceiverSpec.webhook":      true,
 	"AlertReceiverSpec.ca":           true,
 
-	"KubernetesProof.jwt": true, // errors must not quote a credential
+	"KubernetesProof.jwt":   true, // errors must not quote a credential
+	"LoginRequest.id_token": true,
+	"OIDCProvider.ca_pem":   true,
 }
 
 func ruleFromValidator(check func(string) error) stringRule {

@@ -33,13 +33,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
+	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
+	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -89,6 +92,10 @@ type Config struct {
 	Discovery Discovery
 	Views     Views
 	Drills    Drills
+	// Audit, if set, records calls. Store must then be an [audit.Store].
+	Audit *audit.Recorder
+	// AuditLog is optional. The default reads Store and Bucket.
+	AuditLog *auditlog.Log
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -109,6 +116,8 @@ type Config struct {
 	IsControlPlaneHost func(host string) bool
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
 	Version, Region string
+	// Address is the HOST:PORT that this replica advertises, which users are told to log in to.
+	Address string
 	// MinReady is the lower bound for the ready timeout of a deploy. It is optional.
 	MinReady time.Duration
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
@@ -182,6 +191,7 @@ type API struct {
 	Resolver    *ResolveAPI
 	Attestation *attestation.Service
 	Workloads   *WorkloadAPI
+	Users       *users.Service
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -194,9 +204,12 @@ type API struct {
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
+	users     *userAPI
 	log       *slog.Logger
 
 	authorizer authorizer
+	auditor    Auditor
+	audit      *auditAPI
 }
 
 // New builds the handlers.
@@ -236,6 +249,10 @@ func New(c Config) *API {
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
 	a.alerts = &alertAPI{c.Alerts, health}
+	if c.AuditLog == nil {
+		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
+	}
+	a.auditor, a.audit = Auditor{c.Audit}, &auditAPI{log: c.AuditLog, store: c.Store}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
@@ -256,6 +273,8 @@ func New(c Config) *API {
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	a.Attestation = attestation.New(a.Enrollment, c.SourceSpec)
+	a.Users = users.New(c.Store, c.CA, a.log)
+	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address}
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
 	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
@@ -266,7 +285,7 @@ func New(c Config) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(interceptor{log: a.log}, a.authorizer),
+		connect.WithInterceptors(a.auditor, interceptor{log: a.log}, a.authorizer),
 		connect.WithReadMaxBytes(8 << 20),
 		connect.WithCodec(strictJSON{"json"}),
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
@@ -279,6 +298,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
+	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
@@ -287,6 +307,8 @@ func (a *API) Handler() http.Handler {
 	attestations := &attestationAPI{attestation: a.Attestation, ca: a.Enrollment.CA}
 	mux.Handle(fairleadv1connect.NewBindingAPIServiceHandler(attestations, opts...))
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(attestations, append(opts, connect.WithReadMaxBytes(64<<10))...))
+	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))
+	mux.Handle(fairleadv1connect.NewLoginServiceHandler(a.users, append(opts, connect.WithReadMaxBytes(64<<10))...))
 	mux.Handle(fairleadv1connect.NewWorkloadServiceHandler(a.Workloads, opts...))
 	return rejectUnknownMethods(mux)
 }

@@ -147,6 +147,9 @@ var rules = map[string]Rule{
 	"SourceAPIService/ListSources":       readCluster(ReadCluster),
 	"SourceAPIService/SetServiceSources": writeCluster(ConfigureCluster),
 
+	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
+	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
@@ -169,6 +172,19 @@ var rules = map[string]Rule{
 	"IdentityService/IssueCaller":    writeCluster(ManageIdentities),
 	"IdentityService/RevokeIdentity": writeCluster(ManageIdentities),
 	"IdentityService/ListIdentities": readCluster(ReadCluster),
+
+	"UserAPIService/CreateUser":         writeCluster(ManageUsers),
+	"UserAPIService/UpdateUser":         writeCluster(ManageUsers),
+	"UserAPIService/DeleteUser":         writeCluster(ManageUsers),
+	"UserAPIService/ListUsers":          readCluster(ManageUsers),
+	"UserAPIService/CreateUserToken":    writeCluster(ManageUsers),
+	"UserAPIService/RevokeUserToken":    writeCluster(ManageUsers),
+	"UserAPIService/SetOIDCProvider":    writeCluster(ManageUsers),
+	"UserAPIService/GetOIDCProvider":    readCluster(ManageUsers),
+	"UserAPIService/DeleteOIDCProvider": writeCluster(ManageUsers),
+	"UserAPIService/SetOIDCGroup":       writeCluster(ManageUsers),
+	"UserAPIService/WhoAmI":             {Permission: ReadCluster, Scope: AnyScope},
+	"UserAPIService/Logout":             {Permission: ReadCluster, Scope: AnyScope, Audit: AuditCalls},
 
 	"BindingAPIService/SetBinding":    writeCluster(ManageIdentities),
 	"BindingAPIService/DeleteBinding": writeCluster(ManageIdentities),
