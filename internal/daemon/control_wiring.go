@@ -157,7 +157,7 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
-	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks}
+	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -173,6 +173,7 @@ func (c *controlRole) wireComponents() {
 		Sinks:         c.sinks,
 		Alerts:        c.alerts,
 		Address:       advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Rotation:      c.rotation,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,

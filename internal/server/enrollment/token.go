@@ -92,11 +92,11 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 		audit.Annotate(ctx, func(r *audit.Record) { r.Actor = audit.Anonymous }) // the client chose the name
 		return nil, joinError(err)
 	}
-	cert, err := s.CA.Sign(req.CSR, id)
+	cert, leaf, err := s.sign(ctx, req.CSR, id)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "", err)
+		return nil, err
 	}
-	if err := s.claimName(ctx, id, tok.ID, rec.Name != ""); err != nil {
+	if err := s.claimName(ctx, id, leaf, tok.ID, rec.Name != ""); err != nil {
 		return nil, err
 	}
 	s.Log.Info("join token redeemed", "identity", id.String(), "token", tok.ID)
