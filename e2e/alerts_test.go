@@ -124,6 +124,9 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	w.expectOutput(addWebhook+"/wrong-key", 0, "created")
 	w.expectOutput("alerts receiver test shop", 1, "401")
 	w.expectOutput(addWebhook+"/key", 0, "updated")
+	if log := w.must("audit", "list", "-o", "json").stdout; !strings.Contains(log, "SetAlertReceiver") || strings.Contains(log, "whsec_") {
+		t.Errorf("the audit log lacks the receiver, or has its secret: %s", log)
+	}
 
 	w.must("deploy", "shop", "--instances", "3", "--ready-path", "/ready", "--dir", dir, "--", "python3", "app.py", dir)
 	w.must("policy", "set", "shop", "-f", dir+"/policy.yaml")

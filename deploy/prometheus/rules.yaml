@@ -97,3 +97,26 @@ groups:
         annotations:
           summary: "The HTTPS certificate {{ $labels.name }} expires within two days."
           runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#https-certificate
+  - name: fairlead-identities
+    rules:
+      - alert: FairleadCertificateNotRenewed
+        expr: time() - fairlead_certificate_renewal_timestamp_seconds > 900
+        for: 5m
+        labels: {severity: warning, owner: default}
+        annotations:
+          summary: "The certificate of {{ $labels.certificate }} {{ $labels.name }} is overdue for renewal."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+      - alert: FairleadCertificateExpiring
+        expr: fairlead_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and time() - fairlead_certificate_renewal_timestamp_seconds > 900
+        for: 5m
+        labels: {severity: critical, owner: default}
+        annotations:
+          summary: "The certificate of {{ $labels.certificate }} {{ $labels.name }} is not being renewed, and expires within three days."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+      - alert: FairleadCAExpiring
+        expr: min by (job) (fairlead_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 30 * 86400
+        for: 10m
+        labels: {severity: critical, owner: default}
+        annotations:
+          summary: "The CA expires within 30 days."
+          runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate

@@ -163,3 +163,43 @@ tests:
             exp_annotations:
               summary: The HTTPS certificate web expires within two days.
               runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#https-certificate
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_certificate_renewal_timestamp_seconds{job="fairlead", instance="a", certificate="host", name="h1"}', values: 300x45}
+    alert_rule_test:
+      - {alertname: FairleadCertificateNotRenewed, eval_time: 14m}
+      - alertname: FairleadCertificateNotRenewed
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: default, job: fairlead, instance: a, certificate: host, name: h1}
+            exp_annotations:
+              summary: The certificate of host h1 is overdue for renewal.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_certificate_renewal_timestamp_seconds{job="fairlead", instance="a", certificate="host", name="h1"}', values: 300x45}
+      - {series: 'fairlead_certificate_expiry_timestamp_seconds{job="fairlead", instance="a", certificate="host", name="h1"}', values: 86400x45}
+      - {series: 'fairlead_certificate_renewal_timestamp_seconds{job="fairlead", instance="a", certificate="agent", name="attested"}', values: 3600x45}
+      - {series: 'fairlead_certificate_expiry_timestamp_seconds{job="fairlead", instance="a", certificate="agent", name="attested"}', values: 10800x45}
+    alert_rule_test:
+      - {alertname: FairleadCertificateExpiring, eval_time: 14m}
+      - alertname: FairleadCertificateExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, owner: default, job: fairlead, instance: a, certificate: host, name: h1}
+            exp_annotations:
+              summary: The certificate of host h1 is not being renewed, and expires within three days.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate
+  - interval: 1m
+    input_series:
+      - {series: 'fairlead_certificate_expiry_timestamp_seconds{job="fairlead", instance="a", certificate="ca"}', values: 2592900x45}
+      - {series: 'fairlead_certificate_expiry_timestamp_seconds{job="fairlead", instance="a", certificate="host", name="h1"}', values: 86400x45}
+    alert_rule_test:
+      - {alertname: FairleadCAExpiring, eval_time: 14m}
+      - alertname: FairleadCAExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, owner: default, job: fairlead}
+            exp_annotations:
+              summary: The CA expires within 30 days.
+              runbook_url: https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md#identity-certificate

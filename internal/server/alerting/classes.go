@@ -73,6 +73,10 @@ var classes = map[alert.Reason]class{
 	"CertificateRenewalFailed":  {Warning, 10 * time.Minute, "host", "https-certificate"},
 	"CertificateReloadFailed":   {Warning, time.Minute, "gateway", "https-certificate"},
 
+	"CAExpiring":         {Warning, 0, "", "identity-certificate"},
+	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
+	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
+
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
 	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
 	"ProberSuspect":         {Warning, time.Minute, "prober", "health-is-not-observed"},
