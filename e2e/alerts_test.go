@@ -109,7 +109,7 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	alertmanager, active := w.startAlertmanager()
 	webhook, events := startWebhook(t, secret)
 	dir := writeAlertFiles(t, map[string]string{
-		"app.py": flappingApp, "policy.yaml": "owner: team-shop\n", "contract.yaml": "recoveryPeriod: 10s\nprobeInterval: 1s\n",
+		"app.py": flappingApp, "policy.yaml": "owner: team-shop\n", "contract.yaml": "recoveryPeriod: 10\nprobeInterval: 1\n",
 		"key": secret + "\n", "wrong-key": strings.Replace(secret, "MDEy", "AAAA", 1),
 		"receiver.yaml": "{apiVersion: fairlead.dev/v1, kind: AlertReceiver, metadata: {name: main}, spec: {alertmanager: {urls: ['" + alertmanager + "']}}}",
 	})

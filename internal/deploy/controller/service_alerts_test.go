@@ -1,0 +1,30 @@
+package controller_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+)
+
+func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		for i, revision := range []string{"hello-00001", "hello-00002"} {
+			r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{[]string{"zero", "one"}[i]}, 1 })
+			for range 100 {
+				time.Sleep(100 * time.Millisecond)
+				if all, _ := c.AllServiceAlerts(); len(all["hello"]) > 0 {
+					t.Fatalf("alerts during a deploy = %v", all)
+				}
+			}
+			r.awaitServing(10*time.Second, "hello", revision)
+		}
+		r.breakRelease("one", crashes)
+		r.hosts.Kill(r.live("hello-00002")[0].ID)
+		r.within(2*time.Minute, "the service has an alert", func() bool {
+			all, _ := c.AllServiceAlerts()
+			return len(all["hello"]) == 1 && all["hello"][0].Reason == "NoHealthyInstances"
+		})
+	})
+}
