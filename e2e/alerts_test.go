@@ -40,7 +40,6 @@ http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler)
 
 type deliveredAlert struct {
 	Labels, Annotations map[string]string
-	StartsAt            string
 }
 
 func writeAlertFiles(t *testing.T, files map[string]string) (dir string) {
@@ -105,7 +104,7 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	t.Parallel()
 	const secret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 	w := newFixture(t)
-	up := w.up()
+	up := w.up("--region", "eu")
 	alertmanager, active := w.startAlertmanager()
 	webhook, events := startWebhook(t, secret)
 	dir := writeAlertFiles(t, map[string]string{
@@ -145,7 +144,7 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	}
 	eventually(t, "the quarantine is delivered", func() bool { return len(active("InstanceQuarantined")) == 1 && len(events()) > 0 })
 	a := active("InstanceQuarantined")[0]
-	if l := a.Labels; l["owner"] != "team-shop" || l["service"] != "shop" || l["instance"] != id || l["severity"] != "warning" || l["region"] == "" ||
+	if l := a.Labels; l["owner"] != "team-shop" || l["service"] != "shop" || l["instance"] != id || l["severity"] != "warning" || l["region"] != "eu" ||
 		strings.Count(a.Annotations["history"], " -> ") != 5 || !strings.HasSuffix(a.Annotations["runbook_url"], "#instance-quarantined") {
 		t.Errorf("alert = %+v", a)
 	}
@@ -153,7 +152,7 @@ func TestAlerts_QuarantineReachesAlertmanager(t *testing.T) {
 	w.expectOutput("alerts receiver list", 0, "alertmanager", "team-shop")
 
 	up.kill()
-	w.up()
+	w.up("--region", "eu")
 	eventually(t, "the next leader resolves the alert", func() bool { return len(active("InstanceQuarantined")) == 0 })
 	if flaps := w.must("health", "flaps", "shop", "-o", "json").stdout; regexp.MustCompile(`"active": *true`).MatchString(flaps) {
 		t.Errorf("the alert was resolved during the quarantine: %s", flaps)

@@ -63,7 +63,10 @@ func (n notification) postable(region string, spec *pb.AlertReceiverSpec) postab
 	if n.phase == phaseResolved && p.EndsAt.Before(p.StartsAt) { // the leaders' clocks differ
 		p.EndsAt = p.StartsAt
 	}
-	p.Labels["owner"], p.Labels["severity"], p.Labels["region"] = n.Owner, string(n.Severity()), region
+	p.Labels["owner"], p.Labels["severity"] = n.Owner, string(n.Severity())
+	if region != "" {
+		p.Labels["region"] = region
+	}
 	p.Annotations = map[string]string{
 		"summary":     n.Message,
 		"runbook_url": cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + classOf(n.Reason).runbook,
