@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
@@ -20,7 +21,7 @@ func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
 			}
 			r.awaitServing(10*time.Second, "hello", revision)
 		}
-		r.breakRelease("one", crashes)
+		r.breakRelease("one", hosttest.Behaviour{ExitAfter: time.Second, EarlyExits: 5})
 		r.hosts.Kill(r.live("hello-00002")[0].ID)
 		r.within(2*time.Minute, "the service has an alert", func() bool {
 			all, _ := c.AllServiceAlerts()
