@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -13,12 +14,15 @@ import (
 	"sigs.k8s.io/yaml"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type policyCmd struct {
-	Get policyGetCmd `cmd:"" help:"Show a service's current policy."`
-	Set policySetCmd `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
+	Get     policyGetCmd     `cmd:"" help:"Show a service's current policy."`
+	Set     policySetCmd     `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
+	Allow   policyAllowCmd   `cmd:"" help:"Add allowed callers to a service's policy."`
+	Default policyDefaultCmd `cmd:"" help:"Show or set who may resolve services that list no callers."`
 }
 
 type policyGetCmd struct {
@@ -30,16 +34,26 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
+	if err := c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared()); err != nil {
+		return err
+	}
+	if mode := authz.Mode(resp.Msg.GetDefaultAccess()); c.out.isTable() && mode != authz.Allow {
+		c.out.line("# region default: %s (%s)", mode, modeEffects[mode])
+	}
+	return nil
 }
 
 type policySetCmd struct {
-	Name  string `arg:"" noun:"service" help:"Name of the service."`
-	File  string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
-	Force bool   `name:"force" help:"Apply the policy even if it is unsafe."`
+	Name           string `arg:"" noun:"service" help:"Name of the service."`
+	File           string `short:"f" name:"file" required:"" xor:"input" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
+	MaxUnavailable string `name:"max-unavailable" required:"" xor:"input" placeholder:"N|N%" help:"Change only the disruption budget: how many instances may be unavailable after an override. Default: 25%."`
+	Force          bool   `name:"force" help:"Apply the policy even if it is unsafe."`
 }
 
 func (cmd *policySetCmd) Run(c *invocation) error {
+	if cmd.MaxUnavailable != "" {
+		return cmd.setDisruptionBudget(c)
+	}
 	m := &fairleadv1.ServicePolicy{}
 	if err := c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m); err != nil {
 		return err
@@ -53,11 +67,31 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if len(m.GetAllowedCallers()) > 0 {
+	if authz.Restricts(m.GetAllowedCallers()) {
 		fmt.Fprintf(c.env.Stderr, "note: gateways serve a service with allowedCallers only if it is exposed, "+
 			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
 	}
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
+}
+
+func (cmd *policySetCmd) setDisruptionBudget(c *invocation) error {
+	digits, isPercent := strings.CutSuffix(cmd.MaxUnavailable, "%")
+	n, err := strconv.ParseInt(digits, 10, 32)
+	if err != nil {
+		return errcode.New(errcode.Invalid, "use a count such as 2, or a percentage such as 25%", "invalid --max-unavailable %q", cmd.MaxUnavailable)
+	}
+	budget := &fairleadv1.DisruptionBudget{MaxUnavailable: new(int32(n))}
+	if isPercent {
+		budget = &fairleadv1.DisruptionBudget{MaxUnavailablePercent: new(int32(n))}
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	return callAndPrint(c, cl.SetDisruptionBudget, &fairleadv1.SetDisruptionBudgetRequest{Service: cmd.Name, Budget: budget}, func(*fairleadv1.SetDisruptionBudgetResponse) {
+		c.out.line("The disruption budget of %s is %s.", cmd.Name, cmd.MaxUnavailable)
+	})
 }
 
 // readYAML decodes a YAML file into m, rejecting unknown fields. Errors include hint and the kind of

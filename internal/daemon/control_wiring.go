@@ -100,7 +100,8 @@ func (c *controlRole) wireComponents() {
 	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
-		Views: watch, Acks: tracker,
+		Views: watch, Acks: tracker, OnUnlisted: c.unlisted.Record,
+		AllowedCallers: func(service string) ([]string, bool) { return c.discovery.AllowedCallers(service) },
 		OnDenied: func(err error) {
 			denials.WithLabelValues("subscription").Inc()
 			api.Auditor{Recorder: c.audit}.OnSubscriptionDenied(err)
@@ -123,7 +124,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.p.ops.Registry().MustRegister(c.sources)
 	c.discovery = engine.New(engine.Config{
-		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention),
+		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
@@ -169,18 +170,19 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		Sources:       c.sources,
-		Sinks:         c.sinks,
-		Alerts:        c.alerts,
-		Address:       advertiseAddr(c.opts.Advertise, c.listenAddr),
-		Rotation:      c.rotation,
+		Alerts:   c.alerts,
+		Sources:  c.sources,
+		Sinks:    c.sinks,
+		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Rotation: c.rotation,
+		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.store, Keyring: c.keyring}.Get,
 	})
-	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector(), c.api.Users.Authenticator.Collector())
+	c.p.ops.Registry().MustRegister(c.api.Attestation.Collector(), c.api.Users.Authenticator.Collector(), c.api.DefaultAccess, c.api.Overrides.Collector())
 	c.artifactGC = artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log)
 	c.leaderProxy = standby.NewProxy(standby.Config{
 		Name: processName(), Leader: c.elector.Leader,
@@ -266,6 +268,7 @@ type subscriberStatus struct {
 // runDiscovery runs the discovery engine and the sinks for one leadership term. It also saves subscriber
 // counts, so that the next leader knows how many clients to expect.
 func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
+	c.unlisted.Restart()
 	known := population.Load(ctx, c.store, c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.ByService)
 	recorder := population.Recorder{
@@ -312,7 +315,7 @@ type verdictAdapter struct{ *engine.Engine }
 
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
-	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Overridden: r.Overridden, Reason: r.Reason}
 }
 
 // newSecretFetchCounter registers the metric for hosts' requests for secrets, and returns a function

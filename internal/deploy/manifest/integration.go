@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Integration is a document that connects Fairlead to another system. Its spec has the fields of an
-// API message.
+// Integration is a document that connects Fairlead to another system, or sets a service's disruption
+// budget. Its spec has the fields of an API message.
 type Integration struct {
 	Kind, Name string
 	Spec       proto.Message
@@ -34,6 +34,7 @@ var integrationKinds = []integrationKind{
 	{"Sink", (*fairleadv1.SinkSpec)(nil)},
 	{"AlertReceiver", (*fairleadv1.AlertReceiverSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
+	{"DisruptionBudget", (*fairleadv1.DisruptionBudget)(nil)},
 }
 
 // integrationIndex returns the position of kind in integrationKinds, or -1.
@@ -75,7 +76,9 @@ func formatType(message protoreflect.MessageDescriptor) reflect.Type {
 		case protoreflect.BoolKind:
 			t = reflect.TypeFor[bool]()
 		case protoreflect.Int32Kind:
-			t = reflect.TypeFor[int]()
+			if t = reflect.TypeFor[int](); field.HasPresence() {
+				t = reflect.PointerTo(t)
+			}
 		}
 		if field.IsList() {
 			t = reflect.SliceOf(t)
@@ -106,8 +109,8 @@ func (r *report) fillMessage(path string, m protoreflect.Message, v reflect.Valu
 			}
 		case field.Message() != nil:
 			m.Set(field, protoreflect.ValueOf(r.fillMessage(path, m.NewField(field).Message(), value.Elem())))
-		case value.CanInt():
-			m.Set(field, protoreflect.ValueOf(int32(value.Int())))
+		case reflect.Indirect(value).CanInt():
+			m.Set(field, protoreflect.ValueOf(int32(reflect.Indirect(value).Int())))
 		default:
 			m.Set(field, protoreflect.ValueOf(value.Interface()))
 		}

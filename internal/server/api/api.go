@@ -34,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -41,7 +42,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -102,12 +105,16 @@ type Config struct {
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
-	OnDenied    func(err error)
-	Diagnostics Diagnostics
-	Registry    Registry
-	Sources     *orchestrator.Manager
-	Sinks       *sinks.Manager
-	Alerts      *alerting.Manager
+	OnDenied func(err error)
+	// Unlisted, if set, holds the lookups that default deny affects.
+	Unlisted *defaultaccess.Observer
+	// AllowedCallers, if set, returns the list of callers that applies to a name without a view.
+	AllowedCallers func(service string) (list []string, loaded bool)
+	Diagnostics    Diagnostics
+	Registry       Registry
+	Sources        *orchestrator.Manager
+	Sinks          *sinks.Manager
+	Alerts         *alerting.Manager
 	// SourceSpec reads the sources whose clusters verify service-account tokens.
 	SourceSpec attestation.SourceFunc
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
@@ -139,6 +146,8 @@ func authenticatedName(ctx context.Context) string { return identity.PeerFromCon
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
+	// OverridesChanged applies the stored overrides without waiting for the next tick.
+	OverridesChanged()
 	// SignalMismatches compares the health signals that a service declares with those received.
 	SignalMismatches(service string) []engine.SignalMismatch
 	// Traffic returns the recent traffic of a service's revisions.
@@ -188,13 +197,15 @@ type Diagnostics interface {
 
 // API holds one handler per RPC service, and the components that the daemon also calls directly.
 type API struct {
-	Artifacts   *artifact.Store
-	Enrollment  *enrollment.Service
-	Registry    *RegistryAPI
-	Resolver    *ResolveAPI
-	Attestation *attestation.Service
-	Workloads   *WorkloadAPI
-	Users       *users.Service
+	Artifacts     *artifact.Store
+	Enrollment    *enrollment.Service
+	Registry      *RegistryAPI
+	Resolver      *ResolveAPI
+	Attestation   *attestation.Service
+	Workloads     *WorkloadAPI
+	Users         *users.Service
+	DefaultAccess *defaultaccess.Manager
+	Overrides     *overrides.Manager
 
 	services  *serviceAPI
 	jobs      *jobAPI
@@ -250,8 +261,14 @@ func New(c Config) *API {
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
+	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
+	a.DefaultAccess = &defaultaccess.Manager{
+		Store: c.Store, Observer: c.Unlisted, Access: reader.Access, Exists: health.checkServiceExists,
+		Sinks: func() ([]authz.Use, error) { return sinkUses(c.Sinks) },
+	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
@@ -260,7 +277,8 @@ func New(c Config) *API {
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health, access: access, sinks: c.Sinks,
+		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
+		overrides: a.Overrides,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -284,7 +302,7 @@ func New(c Config) *API {
 	a.users = &userAPI{users: a.Users, ca: c.CA, url: "https://" + c.Address}
 	a.Workloads = &WorkloadAPI{c.Sources}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
-	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
+	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied, unlisted: c.Unlisted, allowedCallers: c.AllowedCallers}
 	return a
 }
 
@@ -304,6 +322,8 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(a.admin, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(a.discovery, opts...))
 	mux.Handle(fairleadv1connect.NewExposureAPIServiceHandler(a.exposures, opts...))
+	mux.Handle(fairleadv1connect.NewCallerAPIServiceHandler(&callerAPI{a.DefaultAccess, a.discovery}, opts...))
+	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(&overrideAPI{a.Overrides}, opts...))
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))

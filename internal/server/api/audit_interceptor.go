@@ -87,7 +87,7 @@ func describeRequest(ctx context.Context, rule rbac.Rule, m proto.Message) {
 		if rule.Field == "run" && job.IsRunName(r.Service) {
 			r.Service, r.Object = job.JobOf(r.Service), r.Service
 		}
-		for _, field := range []string{"instance", "name", "id", "user", "group"} {
+		for _, field := range []string{"instance", "override", "name", "id", "user", "group"} {
 			if field != rule.Field {
 				r.Object = cmp.Or(r.Object, stringField(m, field))
 			}

@@ -40,13 +40,14 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 		Verdicts:      a.health.verdicts(name),
 		Scaling:       a.leader.ScalingReasons(name),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), ClientAlerts: a.clientAlerts(ctx, name),
-		OtherAlerts: slices.Concat(health.Alerts(), a.healthFindings(name, w.ByService[name]),
+		OtherAlerts: slices.Concat(health.Alerts(), a.overrides.Conditions(ctx, name), a.healthFindings(name, w.ByService[name]),
 			a.secrets.Alerts(ctx, s.Desired.Value), a.clusterAlerts(s.Desired.Value)),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	for _, section := range r.Sections {
@@ -67,13 +68,14 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	health := a.health.registeredHealth(name)
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
 	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
-		a.healthFindings(name, nil), a.clientAlerts(ctx, name))
+		a.overrides.Conditions(ctx, name), a.healthFindings(name, nil), a.clientAlerts(ctx, name))
 	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}
 	if len(findings) > 0 {
 		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
 	}
+	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
 	return out, nil
