@@ -44,6 +44,7 @@ type client struct {
 	secrets  fairleadv1connect.SecretAPIServiceClient
 	jobs     fairleadv1connect.JobAPIServiceClient
 	queues   fairleadv1connect.QueueAPIServiceClient
+	alerts   fairleadv1connect.AlertAPIServiceClient
 	admin    fairleadv1connect.AdminAPIServiceClient
 	registry fairleadv1connect.RegistryServiceClient
 	identity fairleadv1connect.IdentityServiceClient
@@ -145,6 +146,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),
 		SinkAPIServiceClient:      fairleadv1connect.NewSinkAPIServiceClient(hc, baseURL),
+		alerts:                    fairleadv1connect.NewAlertAPIServiceClient(hc, baseURL),
 		users:                     fairleadv1connect.NewUserAPIServiceClient(hc, baseURL),
 		login:                     fairleadv1connect.NewLoginServiceClient(hc, baseURL),
 		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),

@@ -49,6 +49,7 @@ var rpcAccess = []struct {
 	{methods: "SetBinding DeleteBinding ListBindings", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
+	{methods: "ListAlerts SetAlertReceiver DeleteAlertReceiver ListAlertReceivers TestAlertReceiver", control: "operator"},
 	{methods: "CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken WhoAmI Logout", control: "operator"},
 	{methods: "SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup", control: "operator"},
 	{methods: "GetLoginParameters Login", control: "anonymous"},

@@ -36,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
@@ -71,6 +72,7 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
 	drills      *drill.Runner

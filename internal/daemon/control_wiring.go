@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
@@ -158,12 +159,19 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
+	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
+	c.alerts = alerting.New(alerting.Config{
+		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
+		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
+	})
+	c.p.ops.Registry().MustRegister(c.alerts.Collector())
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog,
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
-		Leader:    status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation},
+		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
+		Alerts:   c.alerts,
 		Sources:  c.sources,
 		Sinks:    c.sinks,
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
@@ -275,6 +283,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())
 }
+
+func (c *controlRole) runAlerts(ctx context.Context, term *leader.Term) { c.alerts.Run(ctx, term) }
 
 // proberHooks returns the callbacks that admit a prober and connect it to the discovery engine.
 func (c *controlRole) proberHooks() ingest.ProbeConfig {

@@ -70,6 +70,8 @@ type leaderState struct {
 	tickCount  uint64
 	lastTickAt time.Time
 
+	historyAlerts *historyAlerts
+
 	revocationsChanged <-chan struct{} // nil until Config.Revocations is first read
 }
 
@@ -175,7 +177,9 @@ func (ls *leaderState) load(ctx context.Context) (stored storedState, ok bool) {
 		}
 	}
 	stored = storedState{guardedZones: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], numericIDs: map[string]uint32{}}
-	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance])
+	ls.historyAlerts = newHistoryAlerts()
+	stored.lastTransitions, stored.instances = ls.records.Load(docs[history.KindTransition], docs[history.KindInstance],
+		func(r history.Record) { ls.historyAlerts.add(r) })
 	return stored, ls.reloadSettings(ctx) && ls.reloadOverrides(ctx)
 }
 

@@ -38,6 +38,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/server/alerting"
 	"github.com/fairlead-platform/fairlead/internal/server/attestation"
 	"github.com/fairlead-platform/fairlead/internal/server/auditlog"
 	"github.com/fairlead-platform/fairlead/internal/server/carotation"
@@ -113,6 +114,7 @@ type Config struct {
 	Registry       Registry
 	Sources        *orchestrator.Manager
 	Sinks          *sinks.Manager
+	Alerts         *alerting.Manager
 	// SourceSpec reads the sources whose clusters verify service-account tokens.
 	SourceSpec attestation.SourceFunc
 	// AllowLoopback lets callers other than operators register loopback addresses. Set it only if the
@@ -212,6 +214,7 @@ type API struct {
 	exposures *exposureAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
+	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
 	identity  *identityAPI
@@ -266,6 +269,7 @@ func New(c Config) *API {
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
+	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
@@ -323,6 +327,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
+	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
