@@ -24,28 +24,30 @@ var userAccess = []struct {
 		WatchDeployment GetService GetStatus ListRevisions ExplainService ListEvents StreamLogs Resolve
 		GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
 		ListInstances ExplainInstance ListTransitions GetContract ListFlaps TestContract GetPolicy
-		ListSubscribers ListRouters GetPropagation`},
+		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts`},
 	{"viewer", "any", `
 		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
 		GetDefaultAccess
 		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
-		ListBindings`},
+		ListBindings GetDefaultAccess`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		AllowCallers
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
-		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
+		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
+		SetDisruptionBudget AllowCallers`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
-	{"operator", "object", `DecideGuard ListAuditRecords`},
+	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetDefaultAccess
-		SetSource DeleteSource SetServiceSources SetSink DeleteSink
+		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
+		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
 		SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup`},
