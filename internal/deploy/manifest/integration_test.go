@@ -51,7 +51,7 @@ func TestIntegrationKinds_FieldTypes(t *testing.T) {
 				t.Errorf("%s is not a list of text", f.FullName())
 			case f.Message() != nil:
 				check(f.Message())
-			case f.HasPresence() || f.Kind() != protoreflect.BoolKind && f.Kind() != protoreflect.Int32Kind:
+			case f.Kind() != protoreflect.Int32Kind && (f.HasPresence() || f.Kind() != protoreflect.BoolKind):
 				t.Errorf("%s has an unsupported type", f.FullName())
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Source names the system that reports an instance.
@@ -57,6 +58,16 @@ type Instance struct {
 // ServesMTLS reports whether the instance serves mutual TLS, given the setting in its service's policy.
 // That does not apply to deployed instances.
 func (x Instance) ServesMTLS(policy bool) bool { return x.MTLS || policy && x.Source != Host }
+
+// StableName identifies the instance within its service by something that a restart does not change:
+// its slot, its orchestrator's name for it, or its address.
+func (x Instance) StableName() string {
+	if x.Source == Orchestrator && x.Name != "" {
+		source, _, _ := strings.Cut(x.Scope, "/")
+		return source + "/" + x.Name
+	}
+	return cmp.Or(x.Slot, x.Address)
+}
 
 // Registry holds all instances, indexed so that a query's cost depends on the size of its result.
 type Registry struct {

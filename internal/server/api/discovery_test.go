@@ -57,6 +57,7 @@ func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 }
 
 func (b *fakeDiscovery) SignalMismatches(string) []engine.SignalMismatch    { return b.mismatches }
+func (b *fakeDiscovery) OverridesChanged()                                  {}
 func (b *fakeDiscovery) Traffic(string) []engine.RevisionTraffic            { return b.traffic }
 func (b *fakeDiscovery) FractionGuards(string) []engine.FractionGuardStatus { return b.guards }
 func (b *fakeDiscovery) DecideEjections(_ context.Context, _ string, d engine.EjectionDecision) ([]engine.FractionGuardStatus, error) {

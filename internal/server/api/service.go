@@ -31,11 +31,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 )
 
 // serviceAPI serves the RPCs that deploy, change and inspect services.
 type serviceAPI struct {
+	defaults  *defaultaccess.Manager
 	store     store.Store
 	state     *state.Reader
 	writer    *desired.Writer
@@ -49,6 +52,7 @@ type serviceAPI struct {
 	health    *healthReader
 	access    *accessReader
 	sinks     *sinks.Manager
+	overrides *overrides.Manager
 }
 
 // GetService returns a service's desired state, even if the service is being deleted.
