@@ -78,15 +78,14 @@ func TestRenewer_DoesNotSpinIfAlwaysDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newCA(t, time.Now)
 		time.Sleep(40 * 24 * time.Hour) // the CA must predate the backdated certificates
-		behind := *a
-		behind.opt.Now = func() time.Time { return time.Now().Add(-12 * 24 * time.Hour) }
-		k := newRole(t, &behind, Host, "h", time.Now)
+		a.opt.Now = func() time.Time { return time.Now().Add(-12 * 24 * time.Hour) }
+		k := newRole(t, a, Host, "h", time.Now)
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
 		defer cancel()
 		calls := 0
 		err := credential.Renewer{}.Run(ctx, k, func(_ context.Context, csr []byte) ([]byte, []byte, error) {
 			calls++
-			return signHost(&behind, csr)
+			return signHost(a, csr)
 		})
 		if !errors.Is(err, context.DeadlineExceeded) || calls < 100 || calls > 400 {
 			t.Errorf("%d calls in a day, %v", calls, err)
