@@ -43,6 +43,7 @@ const hangTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	reaper.Start()
+	os.Setenv("AWS_EC2_METADATA_DISABLED", "true") // tests must not contact the metadata service
 	if dir := os.Getenv(binariesEnv); netns.Inside() {
 		setBinaries(dir)
 		os.Exit(m.Run())

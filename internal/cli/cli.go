@@ -90,21 +90,21 @@ type commands struct {
 	Bootstrap bootstrapCmd `cmd:"" minor:"" group:"Manage" help:"Print the xDS configuration for Envoy or a gRPC client."`
 	Source    sourceCmd    `cmd:"" group:"Manage" help:"Discover instances on Kubernetes, AWS and elsewhere."`
 	Sink      sinkCmd      `cmd:"" minor:"" group:"Manage" help:"Keep load balancers and DNS records in step with a service."`
-	Audit     auditCmd     `cmd:"" minor:"" group:"Manage" help:"List and verify the audit log."`
 	Hosts     hostsCmd     `cmd:"" group:"Manage" help:"List, drain and retire hosts."`
 	Gateways  gatewaysCmd  `cmd:"" group:"Manage" help:"List and retire gateways."`
 	Cluster   clusterCmd   `cmd:"" group:"Manage" help:"Show the leader and probers, and run outage drills."`
-	Token     tokenCmd     `cmd:"" group:"Manage" help:"Create tokens for joining the cluster."`
-	Identity  identityCmd  `cmd:"" group:"Manage" help:"Issue, renew and revoke certificates."`
-	CA        caCmd        `cmd:"" name:"ca" minor:"" group:"Manage" help:"Show and rotate the certificate authority."`
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
-	Login    loginCmd   `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
-	Logout   logoutCmd  `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
-	Contexts contextCmd `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`
-	Whoami   whoamiCmd  `cmd:"" minor:"" group:"Access" help:"Show your user name and roles."`
-	User     userCmd    `cmd:"" group:"Access" help:"Manage users, their tokens and OIDC."`
+	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
+	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
+	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`
+	Whoami   whoamiCmd   `cmd:"" group:"Access" help:"Show your user name and roles."`
+	User     userCmd     `cmd:"" group:"Access" help:"Manage users, their tokens and OIDC."`
+	Audit    auditCmd    `cmd:"" group:"Access" help:"List and verify the audit log."`
+	Token    tokenCmd    `cmd:"" group:"Access" help:"Create tokens for joining the cluster."`
+	Identity identityCmd `cmd:"" group:"Access" help:"Issue, renew and revoke certificates."`
+	CA       caCmd       `cmd:"" name:"ca" group:"Access" help:"Show and rotate the certificate authority."`
 
 	Up      upCmd      `cmd:"" group:"Run" help:"Run a complete cluster in one process."`
 	Control controlCmd `cmd:"" group:"Run" help:"Run a control-plane replica."`

@@ -10,8 +10,8 @@ import (
 func TestHelp_FitsOnOneScreen(t *testing.T) {
 	var out strings.Builder
 	code := Run(t.Context(), Env{Args: []string{"--help"}, Stdout: &out, Stderr: &out})
-	if n := strings.Count(out.String(), "\n"); code != 0 || n > 65 {
-		t.Errorf("exit code %d and %d lines, want 0 and at most 65:\n%s", code, n, &out)
+	if n := strings.Count(out.String(), "\n"); code != 0 || n > 70 {
+		t.Errorf("exit code %d and %d lines, want 0 and at most 70:\n%s", code, n, &out)
 	}
 }
 

@@ -156,8 +156,8 @@ func TestAudit_TwoReplicas(t *testing.T) {
 	admin := c.client("operator/ann")
 	for _, call := range auditedCalls {
 		replica := "control"
-		if strings.Contains(rpcPath(call.method), "JobAPIService") || strings.Contains(call.request, "pool") {
-			replica = "leader" // a standby does not forward these
+		if strings.Contains(call.request, "pool") {
+			replica = "leader" // a standby cannot create a pool's queue
 		}
 		if s := admin.open(replica, call.method, call.request); s.wait() != codes.OK {
 			t.Errorf("%s: %v", call.method, s.err)

@@ -19,6 +19,7 @@ const childEnv = "FAIRLEAD_DAEMON_TEST_CHILD"
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
 		reaper.Start()
+		os.Setenv("AWS_EC2_METADATA_DISABLED", "true") // tests must not contact the metadata service
 		os.Exit(m.Run())
 	}
 	ctx, cancel := SignalContext()

@@ -23,11 +23,14 @@ func (r Reader) Observe(extra ...alert.Alert) (out []alerting.Alert, ok bool) {
 	for name, alerts := range deployed {
 		add(name, alerts...)
 	}
-	saturated, certified := map[string]bool{}, map[string]bool{} // by service
+	saturated, certified, mtls := map[string]bool{}, map[string]bool{}, map[string]bool{} // by service
 	states := r.GatewayStates()
 	for _, g := range states {
 		for name := range g.Saturated {
 			saturated[name] = true
+		}
+		for name := range g.HandshakeFailures {
+			mtls[name] = true
 		}
 		if g.HTTPS != nil {
 			for _, c := range g.HTTPS.Certificates {
@@ -41,6 +44,9 @@ func (r Reader) Observe(extra ...alert.Alert) (out []alerting.Alert, ok bool) {
 		} else {
 			add(name, explain.ExternalSaturationAlerts(name, gateways)...)
 		}
+	}
+	for name := range mtls {
+		add(name, explain.HandshakeAlerts(name, gateways)...)
 	}
 	for name := range certified {
 		add(name, explain.DescribeHTTPS(name, states, time.Now()).Alerts...)
