@@ -29,13 +29,11 @@ var userAccess = []struct {
 		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
-		GetDefaultAccess
 		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
-		AllowCallers
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		SetDisruptionBudget AllowCallers`},
@@ -45,7 +43,6 @@ var userAccess = []struct {
 		SetStaticService PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
-		SetDefaultAccess
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA

@@ -37,9 +37,11 @@ func TestSet_DenyNeedsAnEmptyReport(t *testing.T) {
 		set(authz.Report, false, "")
 		for _, u := range []authz.Use{
 			{Service: "pay", Caller: "service/web"},
-			{Service: "shop", Caller: "agent/m1/job"}, {Service: "shop", Caller: "gateway/g", Anonymous: true},
+			{Service: "shop", Caller: "agent/m1/job"},
+			{Service: "shop", Caller: "gateway/g", Anonymous: true},
 			{Service: "admin", Caller: "gateway/g", Anonymous: true},
-			{Service: "db", Caller: "dns/r1", Anonymous: true}, {Service: "db", Caller: "service/web"},
+			{Service: "db", Caller: "dns/r1", Anonymous: true},
+			{Service: "db", Caller: "service/web"},
 		} {
 			m.Observer.Record(u)
 		}
