@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -18,7 +17,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-const maxAuditOverhead = 0.10
+const (
+	maxAuditOverhead = 0.10
+	auditBaseline    = "31a60825" // the last commit without users and an audit log
+)
 
 // mutationTarget is a control plane, and a client that is connected to it over TLS.
 type mutationTarget struct {
@@ -55,9 +57,9 @@ var auditedMutations = []struct {
 // benchAudit compares the latency and commits of mutations with those of a binary that has neither
 // users nor an audit log.
 func benchAudit(ctx context.Context, b *bench) (*section, error) {
-	baseline := os.Getenv("FAIRLEAD_BASELINE")
-	if baseline == "" {
-		return nil, errors.New("set FAIRLEAD_BASELINE to the absolute path of a binary built from commit 31a60825")
+	baseline, err := b.buildAuditBaseline(ctx)
+	if err != nil {
+		return nil, err
 	}
 	program, err := b.buildFairlead(ctx)
 	if err != nil {
@@ -115,8 +117,16 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 		t.addResult(fmt.Sprintf("%s, commits for %d calls", m.name, n), fmt.Sprintf("%d against %d", commits[1], commits[0]), "none added to a call", commits[1] <= commits[0]+sealing)
 	}
 	return &section{tables: []table{t}, notes: []string{
-		"One client alternates between two control planes on SQLite, over TLS: as a deployer with a scope and a token, and with the baseline's operator certificate. `FAIRLEAD_BASELINE` names the other binary, which is built from commit 31a60825. Sealing adds two background commits per 1,000 records.",
+		"One client alternates between two control planes on SQLite, over TLS: as a deployer with a scope and a token, and with the baseline's operator certificate. The baseline is built from commit " + auditBaseline + ". Sealing adds two background commits per 1,000 records.",
 	}}, nil
+}
+
+// buildAuditBaseline builds the baseline from the repository's history, and returns its path.
+func (b *bench) buildAuditBaseline(ctx context.Context) (string, error) {
+	dir := filepath.Join(b.dir, "audit-baseline")
+	const script = `mkdir -p "$1" && git archive "$2" | tar -xC "$1" && go build -C "$1" -o fairlead ./cmd/fairlead`
+	_, err := runCommand(ctx, "..", "sh", "-c", script, "sh", dir, auditBaseline)
+	return filepath.Join(dir, "fairlead"), err
 }
 
 func (b *bench) startMutationTarget(ctx context.Context, program string, asUser bool) (_ *mutationTarget, err error) {

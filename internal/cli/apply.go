@@ -168,7 +168,7 @@ func (inv *invocation) submitManifest(cl *client, s *manifestService) (applyResu
 	if err := s.uploadProgram(inv, cl); err != nil {
 		return applyResult{}, err
 	}
-	resp, err := cl.Deploy(inv.ctx, connect.NewRequest(s.request))
+	resp, err := cl.Deploy(inv.ctx, newDeployRequest(s.request))
 	if err != nil {
 		return applyResult{}, apiError(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -82,7 +83,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
-	resp, err := cl.Deploy(c.ctx, connect.NewRequest(req))
+	resp, err := cl.Deploy(c.ctx, newDeployRequest(req))
 	if err != nil {
 		return apiError(err)
 	}
@@ -102,6 +103,14 @@ func (cmd *deployCmd) Run(c *invocation) error {
 			shortDuration(cmd.Wait), shortDuration(attempt))
 	}
 	return c.waitFor(cl, op)
+}
+
+func newDeployRequest(m *fairleadv1.DeployRequest) *connect.Request[fairleadv1.DeployRequest] {
+	req := connect.NewRequest(m)
+	if m.GetTemplate().GetQueue() != "" {
+		req.Header().Set(rpcauth.LeaderRequiredHeader, "true")
+	}
+	return req
 }
 
 // buildAndUpload calls build with the digest of --source, if any. If that succeeds, it uploads the

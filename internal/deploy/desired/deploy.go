@@ -94,6 +94,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		const message = "these settings are already being rolled out; nothing was changed"
 		return Result{Generation: c.oldState.Generation, Unchanged: true, InProgress: true, Message: message}, nil
 	}
+	c.newState.Attachments = c.newState.Template.Attachments()
 	if err := w.commitWithQueue(ctx, &c); err != nil {
 		return Result{}, err
 	}

@@ -55,7 +55,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 			return 0, false, err
 		}
 		tx.Add(claim)
-		if err := w.requireNotExposed(ctx, r.Service, &tx); err != nil {
+		if err := cmp.Or(w.requireNotExposed(ctx, r.Service, &tx), w.clearOwner(ctx, r.Service, &tx)); err != nil {
 			return 0, false, err
 		}
 	}

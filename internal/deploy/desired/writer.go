@@ -14,6 +14,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -77,6 +78,11 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 			return err
 		}
 	}
+	if !c.newState.Deleted && (c.oldState == nil || c.oldState.Deleted) {
+		if err := w.clearOwner(ctx, name, &c.Tx); err != nil {
+			return err
+		}
+	}
 	if !c.newState.Deleted {
 		for _, host := range c.newState.HostNames {
 			if err := w.claimHostName(ctx, c, host); err != nil {
@@ -94,6 +100,20 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	err := c.Commit(ctx, w.Store)
 	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == c.Writes[0].Key {
 		return conflictError(name, conflict.Current)
+	}
+	return err
+}
+
+// clearOwner removes the owner from the policy that a deleted service has left behind. Otherwise that
+// owner's users would gain access to a new workload with the same name.
+func (w *Writer) clearOwner(ctx context.Context, name string, tx *records.Tx) error {
+	policy, version, _, err := records.Get[map[string]json.RawMessage](ctx, w.Store, exposure.KindPolicy, name)
+	if errcode.CodeOf(err) == errcode.NeedsOperator { // an unreadable policy grants nothing
+		return nil
+	}
+	if policy["owner"] != nil {
+		delete(policy, "owner")
+		tx.Put(exposure.KindPolicy, name, version, policy)
 	}
 	return err
 }

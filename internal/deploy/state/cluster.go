@@ -87,6 +87,9 @@ func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
 
 // ConnectivityWarnings warns if no host or no gateway is connected. It ignores store errors.
 func (rd *Reader) ConnectivityWarnings(ctx context.Context, needsGateway bool) []string {
+	if rd.Standby != nil && rd.Standby() {
+		return nil
+	}
 	hosts := map[string]connectionStatus{}
 	for _, h := range rd.Hosts.States() {
 		hosts[h.Name] = connectionStatus{h.Connected, h.SinceLastSeen}

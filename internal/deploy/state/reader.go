@@ -40,6 +40,8 @@ type Reader struct {
 	Revocations *identity.RevocationList
 	// AssessHosts fills in each host's availability, load and health, as used to place instances.
 	AssessHosts func(*service.ClusterState)
+	// Standby, if set, reports whether this replica is a standby, to which hosts and gateways do not connect.
+	Standby func() bool
 	// StaleCallers returns the clients whose cached endpoint lists may still include the instances.
 	StaleCallers func(service string, instances []string) routing.StaleCallers
 }

@@ -237,6 +237,7 @@ func New(c Config) *API {
 	reader := &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
 		StaleCallers: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
+		Standby: func() bool { return !c.Leader.Leading() },
 	}
 	a.Artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,

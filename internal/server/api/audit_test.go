@@ -94,7 +94,6 @@ func TestAudit_RequestsDoNotLeakSecrets(t *testing.T) {
 func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 	w := newFixture(t, audit.Store{Store: memory.Open(memory.Options{})})
 	w.configure(func(c *Config) { c.Audit = audit.NewRecorder(c.Store, nil) })
-	w.setOwner("index", "search")
 	for _, name := range []string{"index", "web", "pay-api", "shop"} {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: name, Instances: 1, Template: &fairleadv1.Template{Command: []string{"app"}, Env: map[string]string{"PW": "hunter2"}}})
 	}
@@ -112,6 +111,7 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 	_, _ = bob.RestartService(w.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: "pay-old"}))
 	_, _ = w.admin.CreateToken(w.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: "host"}))
 
+	w.setOwner("index", "search")
 	list := func(url string) (got []string) {
 		client := fairleadv1connect.NewAuditAPIServiceClient(server.Client(), url)
 		for req := (&fairleadv1.ListAuditRecordsRequest{Limit: 2}); len(got) == 0 || req.PageToken != ""; {

@@ -186,6 +186,9 @@ func (p *permissions) checkRun(ctx context.Context, permission rbac.Permission, 
 
 func (p *permissions) denied(permission rbac.Permission, scope string) *errcode.Error {
 	hint := fmt.Sprintf("ask an administrator for the %s role; you have: %s", permission.LowestRole(), p.grants)
+	if p.grants.AllowAny(permission) {
+		hint = fmt.Sprintf("ask an administrator to extend the scope of your role; you have: %s", p.grants)
+	}
 	err := errcode.New(errcode.Forbidden, hint, "%s does not have the permission %s %s", p.name, permission, scope)
 	err.Reason = errcode.ReasonPermissionDenied
 	return err

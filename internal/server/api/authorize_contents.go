@@ -1,14 +1,17 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service/servicepb"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -17,20 +20,17 @@ import (
 func (p *permissions) checkContents(ctx context.Context, request any) error {
 	switch m := request.(type) {
 	case *fairleadv1.DeployRequest:
-		return p.checkTemplate(ctx, m.GetTemplate(), func() (service.Template, error) {
-			d, _, _, err := records.Get[service.Desired](ctx, p.store, service.KindDesired, m.GetService())
-			if d.Deleted || d.Generation < m.GetExpectedGeneration() {
-				return service.Template{}, err
-			}
-			return d.Template, err
-		})
+		return p.checkDeploy(ctx, m)
 	case *fairleadv1.DeployJobRequest:
-		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() (service.Template, error) {
+		if err := p.checkCreate(m.GetJob(), m.GetExpectedGeneration() == 0); err != nil {
+			return err
+		}
+		return p.checkTemplate(ctx, m.GetSpec().GetTemplate(), func() ([]service.Attachment, error) {
 			j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
 			if j.Generation < m.GetExpectedGeneration() {
-				return service.Template{}, err
+				return nil, err
 			}
-			return j.Spec.Template, err
+			return j.Spec.Template.Attachments(), err
 		})
 	case *fairleadv1.RunJobRequest:
 		if len(m.GetEnv()) == 0 {
@@ -38,10 +38,9 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		}
 		// Variables such as LD_PRELOAD choose the code that a program runs.
 		j, _, _, err := records.Get[job.Job](ctx, p.store, job.KindJob, m.GetJob())
-		if err != nil {
-			return err
-		}
-		return p.checkAccount(j.Spec.Template)
+		return cmp.Or(err, p.checkAccount(j.Spec.Template))
+	case *fairleadv1.ExposeRequest:
+		return p.checkHostNames(ctx, m.GetService(), m.GetHostNames())
 	case *fairleadv1.SetPolicyRequest:
 		owner := m.GetPolicy().GetOwner()
 		if !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: m.GetService(), Owner: owner}) {
@@ -53,23 +52,85 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 	return nil
 }
 
+func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployRequest) error {
+	if err := naming.CheckServiceName(m.GetService()); err != nil {
+		return err
+	}
+	d, _, found, err := records.Get[service.Desired](ctx, p.store, service.KindDesired, m.GetService())
+	if err != nil {
+		return err
+	}
+	// The deploy can succeed only at its expected generation, which must not be a later one than d.
+	replaces := found && !d.Deleted && d.Generation >= m.GetExpectedGeneration() && m.GetExpectedGeneration() != 0
+	if !replaces {
+		d.Attachments = nil
+	}
+	return cmp.Or(
+		p.checkCreate(m.GetService(), !replaces),
+		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
+		p.checkTemplate(ctx, m.GetTemplate(), func() ([]service.Attachment, error) { return d.Attachments, nil }),
+	)
+}
+
+// checkCreate requires a grant for the name of a new workload. An owner's grant is not enough, because
+// a new workload has no owner.
+func (p *permissions) checkCreate(name string, creates bool) error {
+	if creates && !p.grants.Allow(rbac.DeployServices, rbac.Object{Name: name}) {
+		return p.denied(rbac.DeployServices, "to create "+name)
+	}
+	return nil
+}
+
+// checkHostNames requires a permission for each service from whose wildcard a new host name would take
+// requests.
+func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
+	hosts, err := service.NormalizeHostNames(name, hosts)
+	if err != nil {
+		return err
+	}
+	for _, host := range hosts {
+		candidates := []string{host}
+		for _, domain, _ := strings.Cut(host, "."); domain != ""; _, domain, _ = strings.Cut(domain, ".") {
+			candidates = append(candidates, naming.WildcardPrefix+domain)
+		}
+		for _, candidate := range candidates {
+			claim, _, found, err := records.Get[service.HostNameClaim](ctx, p.store, service.KindHostName, candidate)
+			if err != nil {
+				return err
+			} else if !found {
+				continue
+			}
+			if err := p.check(ctx, rbac.DeployServices, claim.Service); err != nil {
+				return fmt.Errorf("cannot use host name %s, because another service has %s: %w", host, candidate, err)
+			}
+			break // the most specific name receives the requests
+		}
+	}
+	return nil
+}
+
+var attachmentPermissions = map[string]rbac.Permission{
+	service.AttachedSecret: rbac.ReadSecrets, service.AttachedPullSecret: rbac.ReadSecrets,
+	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
+}
+
 // checkTemplate authorizes what a workload would have access to. The caller needs no permission for
-// the secrets, volumes and queue of the template that the request replaces, which loadCurrent returns.
-// That lets an administrator share a secret with another team's service.
-func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Template, error)) error {
+// the attachments of the previous deploy, which loadCurrent returns. That lets an administrator share
+// a secret with another team's service.
+func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() ([]service.Attachment, error)) error {
 	t := servicepb.TemplateFromProto(m)
 	if err := p.checkAccount(t); err != nil {
 		return err
 	}
-	for _, ref := range referencesOf(t) {
-		denial := p.check(ctx, ref.permission, ref.name)
+	for _, a := range t.Attachments() {
+		denial := p.check(ctx, attachmentPermissions[a.Kind], a.Name)
 		if denial == nil {
 			continue
 		}
 		if current, err := loadCurrent(); err != nil {
 			return err
-		} else if !slices.Contains(referencesOf(current), ref) {
-			return fmt.Errorf("cannot use %s %s: %w", ref.kind, ref.name, denial)
+		} else if !slices.Contains(current, a) {
+			return fmt.Errorf("cannot use %s %s: %w", a.Kind, a.Name, denial)
 		}
 	}
 	return nil
@@ -84,28 +145,4 @@ func (p *permissions) checkAccount(t service.Template) error {
 	err := p.denied(rbac.RunAsRoot, "to run a process as the user "+t.User)
 	err.Hint = "let the host choose the user with --user '', or ask an administrator to make this change"
 	return err
-}
-
-// reference is an object to which a template gives its instances access.
-type reference struct {
-	kind, name string
-	permission rbac.Permission
-	part       any // the selected part of the object; must be comparable
-}
-
-func referencesOf(t service.Template) []reference {
-	var refs []reference
-	for _, s := range t.Secrets {
-		refs = append(refs, reference{"secret", s.Name, rbac.ReadSecrets, service.SecretRef{Key: s.Key, AllKeys: s.AllKeys, Version: s.Version}})
-	}
-	if name := t.Container.PullSecret; name != "" {
-		refs = append(refs, reference{"pull secret", name, rbac.ReadSecrets, nil})
-	}
-	for _, v := range t.Container.Volumes {
-		refs = append(refs, reference{"volume", v.Name, rbac.DeployServices, v.Source()})
-	}
-	if t.Queue != "" {
-		refs = append(refs, reference{"queue", t.Queue, rbac.WriteQueues, nil})
-	}
-	return refs
 }

@@ -51,8 +51,11 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
 		Container: service.Container{Image: "app", PullSecret: "registry", Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}}},
 	}
-	w.put(service.KindDesired, "pay-api", service.Desired{Generation: 3, Template: shared})
-	w.put(service.KindDesired, "pay-old", service.Desired{Generation: 3, Template: shared, Deleted: true})
+	w.put(service.KindDesired, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
+	w.put(service.KindDesired, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})
+	w.put(service.KindDesired, "pay-rolled-back", service.Desired{Generation: 3, Template: shared})
+	w.put(service.KindHostName, "*.shop.example.com", service.HostNameClaim{Service: "web"})
+	w.put(service.KindHostName, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
 	w.put(job.KindJob, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
 	w.setSource("report-00007", ownership.Job)
 	w.setSource("web", ownership.Host)
@@ -83,6 +86,13 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Deploy", deploy("pay-api", "3", `{"container": {"image": "b", "volumes": [{"name": "media"}]}}`), denied},
 		{payDeployer, "Deploy", deploy("pay-api", "4", `{"queue": "orders"}`), denied},
 		{payDeployer, "Deploy", deploy("pay-old", "0", `{"queue": "orders"}`), denied},
+		{payDeployer, "Deploy", deploy("pay-rolled-back", "3", `{"queue": "orders"}`), denied},
+
+		// Host names under another service's wildcard.
+		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["Login.shop.example.com."]}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-new", "hostNames": ["*.eu.shop.example.com"]}`, denied},
+		{payDeployer, "Expose", `{"service": "pay-new", "hostNames": ["a.b.shop.example.com"]}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-api", "hostNames": ["pay.shop.example.com", "shop.example.com"]}`, allowed},
 
 		// Accounts on the host.
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), denied},
@@ -106,6 +116,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{searchDeployer, "RestartService", `{"service": "web"}`, denied},
 		{searchDeployer, "RestartService", `{}`, denied},
 		{searchDeployer, "Deploy", deploy("new", "0", `{}`), denied},
+		{searchDeployer, "Deploy", deploy("index", "0", `{}`), denied}, // only its policy is left
 		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {"owner": "search"}}`, allowed},
 		{searchDeployer, "SetPolicy", `{"service": "index", "policy": {}}`, denied},
 		{searchDeployer, "SetPolicy", `{"service": "web", "policy": {"owner": "search"}}`, denied},
@@ -124,7 +135,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
 func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
 	t.Helper()
-	for _, api := range []string{"Service", "Job", "Queue", "Discovery"} {
+	for _, api := range []string{"Service", "Job", "Queue", "Discovery", "Exposure"} {
 		if rule, ok := rbac.RuleFor("fairlead.v1." + api + "APIService/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {
@@ -139,6 +150,21 @@ func parseRequest(t *testing.T, method, text string) (rbac.Rule, any) {
 	}
 	t.Fatalf("%s has no rule", method)
 	return rbac.Rule{}, nil
+}
+
+func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	w.setOwner("index", "search") // left behind by a deleted service
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "index", Template: &fairleadv1.Template{
+		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
+	}})
+	ctx := asUser(w.ctx, searchDeployer)
+	if allowed, err := newPermissions(ctx, w.st).allows(ctx, rbac.ReadServices, "index"); allowed || err != nil {
+		t.Errorf("access of the former owner: %v, %v", allowed, err)
+	}
+	if d, _, err := w.api.services.state.Desired(w.ctx, "index"); err != nil || len(d.Attachments) != 1 {
+		t.Errorf("attachments: %v, %v", d.Attachments, err)
+	}
 }
 
 func TestAuthorize_ListsAreFiltered(t *testing.T) {

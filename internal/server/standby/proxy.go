@@ -151,6 +151,9 @@ var leaderOnlyProcedures = map[string]bool{
 func (px *Proxy) Wrap(localHandler http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
+		if !leaderOnly && r.Header.Get(rpcauth.LeaderRequiredHeader) != "" {
+			streaming, leaderOnly = true, true // a deploy may wait for an image registry
+		}
 		if !leaderOnly || !px.cfg.IsStandby() {
 			localHandler.ServeHTTP(rw, r)
 			return

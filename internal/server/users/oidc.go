@@ -215,6 +215,13 @@ func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued
 		if err := u.checkUnused(login.idToken); err != nil {
 			return nil, err
 		}
+		// Sessions share the user's groups, so a second account must not get the same name.
+		subject, _ := login.idToken.Claims["sub"].(string)
+		if u.Subject != subject && slices.ContainsFunc(u.Tokens, func(t Token) bool { return t.Provider == login.config.ID }) {
+			return nil, deny(ReasonClaimInvalid, "if the account was replaced, ask an admin to run `fairlead user remove "+u.Name+"`",
+				"the name %s belongs to another account of the provider", u.Name)
+		}
+		u.Subject = subject
 		u.UsedIDTokens = u.recentIDTokens()
 		u.UsedIDTokens[login.idToken.Digest] = login.idToken.IssuedAt
 		if active := u.activeTokens(issued.CreatedAt); len(active) >= maxSessions {

@@ -177,7 +177,7 @@ func TestLogin_SessionsFollowTheConfiguration(t *testing.T) {
 
 	session = f.login()
 	f.server.Close()
-	call = f.open(f.a, session)
+	f.open(f.a, session)
 	if _, err := f.b.Login(ctx, f.idToken(nil)); !errors.Is(err, errcode.Unavailable) {
 		t.Errorf("login while the provider is down: error %v, want Unavailable", err)
 	}
@@ -235,5 +235,13 @@ func TestSetOIDC_RejectsBadProviders(t *testing.T) {
 			t.Errorf("%s: error %v, want Invalid", name, err)
 		}
 	}
+	f.login()
+}
+
+func TestLogin_NameBelongsToOneAccount(t *testing.T) {
+	f := newOIDCFixture(t)
+	f.login()
+	_, err := f.a.Login(t.Context(), f.idToken(map[string]any{"sub": "another"}))
+	wantDenied(t, "another account with the same address", err, ReasonClaimInvalid)
 	f.login()
 }

@@ -49,6 +49,8 @@ type User struct {
 	Grants rbac.Grants `json:"grants,omitempty"` // an OIDC user's are derived from Groups
 	Tokens []Token     `json:"tokens"`           // oldest first
 	Groups []string    `json:"groups,omitempty"`
+	// Subject is the provider's ID of the account that has this name.
+	Subject string `json:"subject,omitempty"`
 	// UsedIDTokens maps the digests of recently exchanged ID tokens to the times they were issued.
 	UsedIDTokens map[string]time.Time `json:"usedIDTokens,omitempty"`
 }

@@ -40,6 +40,9 @@ type Desired struct {
 	// record unless it has changed meanwhile.
 	Deleted  bool     `json:"deleted,omitempty"`
 	Template Template `json:"template"`
+	// Attachments are those of the last deploy. A rollback does not change them, so it cannot restore a
+	// user's permission to deploy with a secret that has been detached.
+	Attachments []Attachment `json:"attachments,omitempty"`
 	// Instances is the fixed instance count. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`

@@ -47,6 +47,10 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 // unless a control-plane replica sent it.
 const PrincipalHeader = "Fairlead-Principal"
 
+// LeaderRequiredHeader asks a standby to forward a request that it would otherwise serve itself. Clients
+// set it on the deploy of a pool with a queue, because only the leader can create the queue.
+const LeaderRequiredHeader = "Fairlead-Leader-Required"
+
 // attestationHeader accompanies PrincipalHeader, and carries the client's identity.Attestation.
 const attestationHeader = "Fairlead-Attestation"
 
