@@ -105,8 +105,10 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 }
 
 // clearOwner removes the owner from the policy that a deleted service has left behind. Otherwise that
-// owner's users would gain access to a new workload with the same name.
+// owner's users would gain access to a new workload with the same name. It also lets the policy
+// be deleted together with the new workload.
 func (w *Writer) clearOwner(ctx context.Context, name string, tx *records.Tx) error {
+	tx.Add(store.Write{Key: ownership.RegisteredSettingsKey(name), Unconditional: true, Delete: true})
 	policy, version, _, err := records.Get[map[string]json.RawMessage](ctx, w.Store, exposure.KindPolicy, name)
 	if errcode.CodeOf(err) == errcode.NeedsOperator { // an unreadable policy grants nothing
 		return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
@@ -389,6 +390,42 @@ func TestIntendedRemoval_EmptiesClientViews(t *testing.T) {
 			if v := l.View(name); v == nil || !v.Empty {
 				t.Errorf("view of %s = %+v, want one marked as empty", name, v)
 			}
+		}
+	})
+}
+
+func TestLease_StartingInstanceIsProbedAfterFailover(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		first := r.startLeader()
+		time.Sleep(time.Second)
+		first.register(t, 1)
+		first.stop()
+		second := r.startLeader()
+		defer second.stop()
+		time.Sleep(2 * time.Second)
+		if all, _ := second.InstanceStatuses("m"); len(all) != 1 || !all[0].Listening || all[0].EverReady {
+			t.Errorf("instances = %+v, want one that is listening but has never been ready", all)
+		}
+	})
+}
+
+func TestLease_PolicyOutlastsInstances(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(time.Second)
+		l.register(t, 1)
+		var tx records.Tx
+		tx.Put(KindPolicy, "m", 0, policy.DefaultPolicy())
+		tx.Put(KindPolicy, "deleted", 0, policy.DefaultPolicy())
+		tx.Add(store.Write{Key: ownership.RegisteredSettingsKey("m"), Body: []byte("{}")})
+		if err := tx.Commit(t.Context(), r.store); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Hour)
+		kept, _, err := r.store.List(t.Context(), store.Query{Kind: KindPolicy})
+		if l.verdictsOf("m") != "" || err != nil || len(kept) != 1 || kept[0].Name != "m" {
+			t.Errorf("instances %q, policies %v, error %v; want no instances and the policy of m", l.verdictsOf("m"), kept, err)
 		}
 	})
 }

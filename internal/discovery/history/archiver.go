@@ -132,7 +132,9 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		}
 		err := a.archiveAll(ctx, name)
 		if err == nil {
-			err = a.Writer.commit(ctx, deletes)
+			if _, err = a.Store.Get(ctx, ownership.RegisteredSettingsKey(name)); errors.Is(err, store.ErrNotFound) {
+				err = a.Writer.commit(ctx, deletes)
+			}
 		}
 		if err != nil {
 			a.Log.Warn("cannot delete the records of a removed service", "service", name, "error", err)

@@ -295,7 +295,8 @@ func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
 
 // withoutTransientFields clears the fields that a new leader recomputes instead of loading.
 func withoutTransientFields(x registry.Instance) registry.Instance {
-	x.Listening, x.Expired, x.MissedListings = false, false, 0
+	x.Listening = x.Listening && x.Source == registry.Lease // only the registration reports it
+	x.Expired, x.MissedListings = false, 0
 	return x
 }
 

@@ -164,6 +164,11 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, s
 	tx := records.Tx{Transaction: store.Transaction{Checks: []store.Check{r.Precondition}}}
 	tx.Put(storeKind, r.Service, version, newValue)
 	tx.Writes[0].Unconditional = corrupt
+	if source, err := ownership.Owner(ctx, st, r.Service); err != nil {
+		return err
+	} else if source == ownership.Lease {
+		tx.Add(store.Write{Key: ownership.RegisteredSettingsKey(r.Service), Unconditional: true, Body: []byte("{}")})
+	}
 	tx.Put(history.KindPolicyChange, r.Service+"."+ulid.Make().String(), 0, change)
 	return tx.Commit(ctx, st)
 }

@@ -73,6 +73,13 @@ func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
+// RegisteredSettingsKey names an empty record that exists if a service was configured while its
+// instances registered themselves. Such a service is never deleted: it only has no instances for a
+// while. Its policy and health contract are kept, although its name is released.
+func RegisteredSettingsKey(service string) store.Key {
+	return store.Key{Kind: "registered-settings", Name: service}
+}
+
 // DescribeSource describes a source of instances in messages, such as "deployed" or "registered".
 func DescribeSource(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered", Orchestrator: "discovered"}[source], source)

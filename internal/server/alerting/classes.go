@@ -43,7 +43,7 @@ var classes = map[alert.Reason]class{
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
 	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
 	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},
-	"SlowPropagation":       {Warning, 30 * time.Second, "", "slow-propagation"},
+	"SlowPropagation":       {Warning, 0, "", "slow-propagation"},
 	"ViewUpdatesDelayed":    {Warning, 5 * time.Minute, "", "slow-propagation"},
 	"RemovalUnconfirmed":    {Warning, 2 * time.Minute, "", "source-failing"},
 	"SourceFailing":         {Warning, time.Minute, "source", "source-failing"},

@@ -10,9 +10,12 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
@@ -61,4 +64,16 @@ ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode"
 			t.Errorf("the history is\n%s", s)
 		}
 	})
+}
+
+func TestSetPolicy_MarksSettingsOfRegisteredService(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	w.setSource("legacy", ownership.Lease)
+	w.put(exposure.Kind, "legacy", exposure.Exposure{Service: "legacy"})
+	if _, err := w.discovery.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: "legacy", Policy: &fairleadv1.ServicePolicy{Owner: "pay"}})); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.st.Get(w.ctx, ownership.RegisteredSettingsKey("legacy")); err != nil {
+		t.Errorf("the policy would be deleted with the last instance: %v", err)
+	}
 }
