@@ -50,9 +50,14 @@ const (
 
 // updateHealthAlerts raises or resolves three alerts of a service: no healthy instances, an active
 // fraction guard, and no recent evidence.
-func (s *alertSet) updateHealthAlerts(service string, noneHealthy bool, guards []FractionGuardStatus, eval *evaluate.Evaluator) {
-	unknown, total := eval.StaleCounts(service)
-	if noneHealthy {
+func (ls *leaderState) updateHealthAlerts(service string, v evaluate.PublishResult) {
+	s, guards := ls.alerts, ls.guards.refresh(service)
+	unknown, total := ls.eval.StaleCounts(service)
+	if o, found := ls.outageOverride(service, v); found {
+		s.raise(service, alert.New(ReasonNoHealthyInstances,
+			"No healthy instances: {requested_by} took {target} out of rotation with an override ({cause}). "+
+				"To end it, run `fairlead override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
+	} else if v.NoneHealthy {
 		s.raise(service, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances. Run `fairlead instances {service}`.", service))
 	} else {

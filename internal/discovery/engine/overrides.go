@@ -4,17 +4,20 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // overrideSet is the leader's copy of the stored overrides. Only the tick loop changes its maps, with
@@ -46,6 +49,21 @@ func (s *overrideSet) explain(x registry.Instance, rule eligibility.Rule, reason
 		return o.Describe(x.Service).Message
 	}
 	return reason
+}
+
+// outageOverride returns an override of one of a service's endpoints if no other endpoint is healthy.
+// The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
+func (ls *leaderState) outageOverride(service string, v evaluate.PublishResult) (override.Override, bool) {
+	serving := func(e view.Endpoint) bool { return e.Weight > 0 }
+	if len(ls.overrides.services[service].active) > 0 && (v.NoneHealthy || !slices.ContainsFunc(v.Result.View.Endpoints, serving)) {
+		for _, e := range v.Result.View.Endpoints {
+			x, _ := ls.reg.Get(e.ID)
+			if o, found := ls.overrides.lookup(x); found {
+				return o, true
+			}
+		}
+	}
+	return override.Override{}, false
 }
 
 // OverridesChanged makes the leader read the stored overrides and publish their effect without

@@ -153,3 +153,33 @@ func TestOverride(t *testing.T) {
 		})
 	}
 }
+
+func TestOverride_OfLastInstanceRaisesAlert(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(2)
+		l := r.startLeader()
+		defer func() { l.stop() }()
+		want := func(reasons string) {
+			t.Helper()
+			time.Sleep(5 * time.Second)
+			if got := l.alertReasons(t); got != reasons {
+				t.Fatalf("alerts = %q, want %q", got, reasons)
+			}
+			for _, a := range l.ServiceAlerts("s") {
+				if !strings.Contains(a.Message, "`fairlead override remove s/s-00001.0`") || a.Details["cause"] != "bad disk" {
+					t.Errorf("alert = %+v, want the override and how to remove it", a)
+				}
+			}
+		}
+		want("")
+		r.override(time.Hour, 0)
+		want("")
+		r.override(time.Hour, 0, 1)
+		want("NoHealthyInstances")
+		l.stop()
+		l = r.startLeader()
+		want("NoHealthyInstances")
+		r.override(time.Hour, 1)
+		want("")
+	})
+}

@@ -95,7 +95,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 				announceDelay: e.cfg.Acks.SetShedding, deferFirstView: t.deferFirstView,
 				onPublish: func(name string, v evaluate.PublishResult) {
 					t.latency.recordPublished(name, v.Changed, time.Now())
-					t.alerts.updateHealthAlerts(name, v.NoneHealthy, t.guards.refresh(name), t.eval)
+					t.updateHealthAlerts(name, v)
 				},
 			}
 			t.inventory.Start(ctx, &t.tasks)
