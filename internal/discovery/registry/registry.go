@@ -9,6 +9,9 @@ import (
 	"cmp"
 	"iter"
 	"maps"
+	"net"
+	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 )
@@ -56,13 +59,37 @@ type Instance struct {
 }
 
 // StableName identifies the instance within its service by something that a restart does not change:
-// its slot, its orchestrator's name for it, or its address.
+// its slot, its orchestrator's name for it, or its host and port.
 func (x Instance) StableName() string {
 	if x.Source == Orchestrator && x.Name != "" {
 		source, _, _ := strings.Cut(x.Scope, "/")
 		return source + "/" + x.Name
 	}
-	return cmp.Or(x.Slot, x.Address)
+	if x.Slot != "" {
+		return x.Slot
+	}
+	return canonicalHostPort(x.Address)
+}
+
+// canonicalHostPort returns the same HOST:PORT for every spelling of an address or URL.
+func canonicalHostPort(address string) string {
+	text := address
+	if !strings.Contains(text, "://") {
+		text = "//" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil {
+		return address
+	}
+	port := cmp.Or(strings.TrimLeft(u.Port(), "0"), map[string]string{"http": "80", "https": "443"}[u.Scheme])
+	if port == "" {
+		return address
+	}
+	host := strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+	if ip, err := netip.ParseAddr(host); err == nil {
+		host = ip.Unmap().String()
+	}
+	return net.JoinHostPort(host, port)
 }
 
 // ServesMTLS reports whether the instance serves mutual TLS, given the setting in its service's policy.

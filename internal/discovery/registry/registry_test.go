@@ -140,3 +140,17 @@ func TestRegistry_AllFromSource(t *testing.T) {
 		t.Error("AllFromSource is true for mixed sources")
 	}
 }
+
+func TestStableName_IgnoresSpellingOfAddress(t *testing.T) {
+	for want, addresses := range map[string][]string{
+		"10.0.2.1:9001":   {"10.0.2.1:9001", "http://10.0.2.1:9001", "https://10.0.2.1:09001/", "http://[::ffff:10.0.2.1]:9001"},
+		"api.example:443": {"API.example:443", "https://api.example", "HTTPS://api.example./v1"},
+		"[fd00::1]:80":    {"[fd00::1]:80", "http://[FD00:0::1]"},
+	} {
+		for _, address := range addresses {
+			if got := (Instance{Source: Static, Address: address}).StableName(); got != want {
+				t.Errorf("StableName of %s = %s, want %s", address, got, want)
+			}
+		}
+	}
+}
