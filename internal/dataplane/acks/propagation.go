@@ -107,7 +107,7 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, uptime time.Duration) s
 		all = append(all, late{fmt.Sprintf("%d disconnected", missing.Callers), uptime - at})
 	}
 	if n == 0 {
-		return "; all clients are now up to date"
+		return "; all clients are now up to date or have left"
 	}
 	slices.SortFunc(all, func(a, b late) int { return int(b.since - a.since) })
 	text := fmt.Sprintf("; %d behind:", n)

@@ -71,9 +71,9 @@ func (t *Tracker) joinReconnectGroupLocked(clientCount int) *reconnectGroup {
 func (t *Tracker) expireLocked() {
 	now, absent := t.Now(), 0
 	for name, x := range t.sessions {
-		for lastMeasured, n := range x.expire(now) {
+		for d, n := range x.expire(now) {
 			if svc := t.services[name]; svc != nil {
-				svc.ackLatency.RecordDepartures(lastMeasured, n)
+				svc.ackLatency.RecordDepartures(d.lastMeasured, n, d.disconnectedAt)
 			}
 		}
 		if len(x.connections)+x.disconnectedCount()+len(x.overdue)+x.prevLeaderOverdue == 0 {

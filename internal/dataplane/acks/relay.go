@@ -146,7 +146,7 @@ func (s *Subscription) applyConnectionEvents(r RelayReport, sessions *sessionSet
 		if connections[id] > 0 {
 			remove(id, nil)
 		} else if lastMeasured, wasAwaited := sessions.stopAwaiting(id, true); wasAwaited { // closed while the relay was cut off
-			s.service.ackLatency.RecordDepartures(lastMeasured, 1)
+			s.service.ackLatency.RecordDepartures(lastMeasured, 1, uptime)
 		}
 	}
 	for _, id := range r.Subscribed {
@@ -176,7 +176,7 @@ func (s *Subscription) disconnectRelayClients(sessions *sessionSet, uptime time.
 		}
 	}
 	s.service.subscriberCount -= s.relay.counts.Subscribers
-	s.service.ackLatency.RecordDepartures(slo.VersionKey{}, max(0, s.relay.counts.Subscribers-missing))
+	s.service.ackLatency.RecordDepartures(slo.VersionKey{}, max(0, s.relay.counts.Subscribers-missing), uptime)
 }
 
 // maxConnectionEvents limits the client connects and disconnects that a relay reports in one message,

@@ -163,18 +163,18 @@ func (s *sessionSet) reconnectTimeLeft(sessionID uint64, uptime time.Duration) t
 	return max(0, s.reconnectDeadline(s.awaited[sessionID])-uptime)
 }
 
-// expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
-// keyed by the last view version for which their acknowledgement latency was measured.
-func (s *sessionSet) expire(uptime time.Duration) map[slo.VersionKey]int {
-	expired := map[slo.VersionKey]int{}
+// expire marks sessions past their reconnect deadline as overdue. It returns how many it marked, by
+// disconnection.
+func (s *sessionSet) expire(uptime time.Duration) map[disconnection]int {
+	expired := map[disconnection]int{}
 	if s.prevLeaderAwaited > 0 && uptime >= s.reconnectDeadline(s.prevLeaderRecord) {
-		expired[slo.VersionKey{}] = s.prevLeaderAwaited
+		expired[s.prevLeaderRecord] = s.prevLeaderAwaited
 		s.prevLeaderOverdue, s.prevLeaderAwaited = s.prevLeaderAwaited, 0
 	}
 	for sessionID, record := range s.awaited {
 		if uptime >= s.reconnectDeadline(record) {
 			s.overdue[sessionID] = record
-			expired[record.lastMeasured]++
+			expired[record]++
 			delete(s.awaited, sessionID)
 		}
 	}

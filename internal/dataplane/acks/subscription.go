@@ -132,7 +132,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	} else {
 		svc.subscriberCount--
 		if missing := t.disconnectLocked(s, mayHaveView && s.sub.reconnectGroup != nil); !missing {
-			svc.ackLatency.RecordDepartures(s.lastMeasured, 1)
+			svc.ackLatency.RecordDepartures(s.lastMeasured, 1, t.Now())
 		}
 	}
 	last := len(svc.subscriptions) - 1

@@ -164,6 +164,30 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 	}
 }
 
+// A frozen client misses the deadline, then loses its connection, and then is no longer awaited.
+func TestReconnect_FrozenClientStaysLate(t *testing.T) {
+	for relays, address := range []string{"control", "relay-0"} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRegion(t, 0, relays, 1)
+			conn, err := grpc.NewClient("passthrough:///"+address, r.net.dial("caller", "x")...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			openStreamOn(t.Context(), t, conn, "x", nil).addCached(newView(first, "a", 1, 2))
+			time.Sleep(2 * time.Second)
+			r.control.Views.Publish(newView(first, "a", 2, 1), viewdiff.Withdraws)
+			time.Sleep(6 * time.Second)
+			conn.Close()
+			for elapsed := range 300 {
+				if r.control.Acks.SlowPropagationByService()["a"] == "" {
+					t.Fatalf("at %s: no alert %ds after the connection was lost", address, elapsed)
+				}
+				time.Sleep(time.Second)
+			}
+		})
+	}
+}
+
 func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRegion(t, 15, 2, 60)

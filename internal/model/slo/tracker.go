@@ -20,7 +20,7 @@ const (
 
 // Tracker measures how quickly subscribers acknowledge the versions of one service's view. A
 // subscriber is expected to acknowledge each version published after it joined, unless it leaves
-// first. The zero value is ready to use.
+// before the deadline. The zero value is ready to use.
 type Tracker struct {
 	// Latency holds the time from publication to acknowledgement, per kind of change. It is never
 	// reset.
@@ -38,6 +38,7 @@ type publication struct {
 	kind            viewdiff.ChangeKind
 	expected, acked int                  // numbers of subscribers
 	inTime          [len(objectives)]int // timely acknowledgements per objective
+	leftLate        [len(objectives)]int // subscribers that left after missing the objective's deadline
 	finalized       bool                 // already added to Tracker.windowTotals
 }
 
@@ -71,7 +72,7 @@ func (t *Tracker) AcknowledgeTotals(oldCount, newCount func(VersionKey) int, dep
 		}
 	}
 	if departures > 0 {
-		t.reduceExpectedAcks(0, departures)
+		t.reduceExpectedAcks(0, departures, reportTime)
 	}
 }
 
@@ -95,17 +96,23 @@ func (p *publication) acknowledge(clientCount int, uptime time.Duration, latency
 	}
 }
 
-// RecordDepartures records that clientCount clients unsubscribed. They are no longer expected to
-// acknowledge versions newer than lastAcked.
-func (t *Tracker) RecordDepartures(lastAcked VersionKey, clientCount int) {
-	t.reduceExpectedAcks(t.indexAfter(lastAcked), clientCount)
+// RecordDepartures records that clientCount clients left at leftAt. They are no longer expected to
+// acknowledge versions newer than lastAcked, but deadlines that they had already missed still count.
+func (t *Tracker) RecordDepartures(lastAcked VersionKey, clientCount int, leftAt time.Duration) {
+	t.reduceExpectedAcks(t.indexAfter(lastAcked), clientCount, leftAt)
 }
 
 // reduceExpectedAcks expects clientCount fewer acknowledgements for each of t.publications[start:].
-func (t *Tracker) reduceExpectedAcks(start, clientCount int) {
+func (t *Tracker) reduceExpectedAcks(start, clientCount int, leftAt time.Duration) {
 	for i := start; i < len(t.publications); i++ {
 		if p := &t.publications[i]; !p.finalized {
-			p.expected = max(p.acked, p.expected-clientCount)
+			left := min(clientCount, p.expected-p.acked)
+			p.expected -= left
+			for j, objective := range objectives {
+				if leftAt-p.publishedAt > objective.Within {
+					p.leftLate[j] += left
+				}
+			}
 		}
 	}
 }
@@ -192,7 +199,7 @@ func (c *ackCounts) add(p *publication, uptime time.Duration) {
 			continue
 		}
 		if c.inTime[i] += p.inTime[i]; uptime-p.publishedAt > objective.Within {
-			c.total[i] += p.expected
+			c.total[i] += p.expected + p.leftLate[i]
 		} else {
 			c.total[i] += p.acked
 		}

@@ -74,7 +74,7 @@ func TestTracker_IgnoresDepartedSubscribers(t *testing.T) {
 	l := &Tracker{}
 	l.RecordPublication(number(1), viewdiff.Withdraws, 2, 0)
 	l.Acknowledge(number(0), number(1), 1, sec)
-	l.RecordDepartures(number(0), 1)
+	l.RecordDepartures(number(0), 1, 2*sec)
 	if s := compliance(t, l, Withdrawal, 5*sec, 20*sec); s.Total != 1 || s.InTime != 1 {
 		t.Errorf("got %+v", s)
 	}
@@ -147,7 +147,7 @@ func TestTracker_CountsEachAckOnce(t *testing.T) {
 				}
 			case 2:
 				if connected[i] {
-					l.RecordDepartures(number(acked[i]), 1)
+					l.RecordDepartures(number(acked[i]), 1, now)
 					connected[i] = false
 				}
 			case 3:
