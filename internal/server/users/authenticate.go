@@ -132,14 +132,15 @@ func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ cont
 	}
 	token := *u.token(presented.ID())
 	grants, err := currentGrants(u, token, config)
-	if err != nil {
-		return nil, identity.Peer{}, err
-	}
-	return a.trackLocked(ctx, u.Name, token, grants), identity.Peer{
+	peer := identity.Peer{
 		ID:       identity.ID{TrustDomain: a.ca.TrustDomain(), Role: identity.User, Name: u.Name},
 		NotAfter: token.ExpiresAt,
 		User:     &identity.UserInfo{Grants: grants, Credential: token.ID},
-	}, nil
+	}
+	if err != nil {
+		return nil, peer, err // has no grants, and only names the user in the audit log
+	}
+	return a.trackLocked(ctx, u.Name, token, grants), peer, nil
 }
 
 // currentGrants returns what a token may do now, or the reason why it is denied.

@@ -144,7 +144,11 @@ func TestAuthenticate_DeniesBadTokens(t *testing.T) {
 			"revoked":       {revoked.Secret.Reveal(), ReasonTokenRevoked},
 			"name reused":   {removed.Secret.Reveal(), ReasonTokenInvalid},
 		} {
-			wantDenied(t, name, r.authenticate(r.b, tc.token), tc.reason)
+			_, peer, err := r.b.Authenticator.Authenticate(t.Context(), tc.token)
+			wantDenied(t, name, err, tc.reason)
+			if owner := map[string]string{"expired": "bob", "revoked": "cy"}[name]; peer.ID.Name != owner || len(peer.Grants()) > 0 {
+				t.Errorf("%s: peer = %+v, want the name %q and no grants", name, peer, owner)
+			}
 		}
 		peer := identity.PeerFromContext(r.open(r.b, valid))
 		if peer.ID.Role != identity.User || peer.ID.Name != "ann" || peer.User.Credential != valid.ID || peer.Grants()[0].Role != rbac.Viewer {

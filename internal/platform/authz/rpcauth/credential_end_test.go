@@ -54,3 +54,19 @@ func TestGuard_RevocationInterruptsStalledUpload(t *testing.T) {
 		t.Error("the upload was not interrupted")
 	}
 }
+
+func TestGuard_ReportsOwnerOfRejectedToken(t *testing.T) {
+	var denied identity.Peer
+	guard := Guard{
+		Socket: SocketControl, OnDenied: func(p identity.Peer, _ string, _ error) { denied = p },
+		Authenticate: func(context.Context, string) (context.Context, identity.Peer, error) {
+			return nil, identity.Peer{ID: identity.ID{Role: identity.User, Name: "ann"}}, errcode.Unauthenticated
+		},
+	}
+	r := httptest.NewRequest(http.MethodPost, "https://control/fairlead.v1.ServiceAPIService/Deploy", nil)
+	r.Header.Set("Authorization", "Bearer x")
+	guard.HTTP(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the call was served") })).ServeHTTP(httptest.NewRecorder(), r)
+	if denied.ID.Name != "ann" || denied.Address != r.RemoteAddr {
+		t.Errorf("denied peer = %+v, want ann and the client's address", denied)
+	}
+}

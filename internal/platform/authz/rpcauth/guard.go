@@ -30,7 +30,8 @@ type Guard struct {
 	// Authenticate, if set, verifies the bearer token of an HTTP request. The context that it returns is
 	// derived from ctx, and is canceled when the token expires or is revoked, or its grants change.
 	Authenticate func(ctx context.Context, token string) (context.Context, identity.Peer, error)
-	// OnDenied, if set, is called for each rejected call. The peer is anonymous if authentication failed.
+	// OnDenied, if set, is called for each rejected call. If authentication failed, the peer is
+	// anonymous, unless Authenticate returned the owner of a genuine token along with its error.
 	OnDenied func(p identity.Peer, procedure string, err error)
 }
 
@@ -88,7 +89,8 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			if ctx, p, err = g.Authenticate(ctx, token); err != nil {
-				WriteError(w, r, g.denied(identity.Peer{Address: address}, r.URL.Path, err))
+				p.Address = address
+				WriteError(w, r, g.denied(p, r.URL.Path, err))
 				return
 			}
 			r = r.WithContext(ctx)
