@@ -8,7 +8,7 @@ import (
 )
 
 type explainCmd struct {
-	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, optionally followed by an instance ID."`
+	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, optionally followed by an instance's ID, slot, name or address."`
 }
 
 func (cmd *explainCmd) Run(c *invocation, cl *client) error {

@@ -24,6 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/server/overrides"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -101,6 +102,11 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	all, observing := a.health.sortedInstances(name)
 	if !observing {
 		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
+	}
+	if x, err := overrides.FindInstance(name, all, id); err == nil {
+		id = x.ID
+	} else if errcode.CodeOf(err) != errcode.NotFound { // an ID may also name an instance that has exited
+		return nil, err
 	}
 	i := slices.IndexFunc(all, func(s engine.InstanceStatus) bool { return s.ID == id })
 	if i < 0 {

@@ -374,3 +374,21 @@ func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 		}
 	})
 }
+
+func TestExplainInstance_AcceptsSlot(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{observing: true}
+		for _, id := range []string{"exited", "leaving", "running"} {
+			s := newInstanceStatus(id, view.Eligible, eligibility.Serving, 1000)
+			s.Slot, s.Gone, s.Terminating = "hello-00001.0", id == "exited", id == "leaving"
+			b.statuses = append(b.statuses, s)
+		}
+		w.useDiscovery(b)
+		for name, want := range map[string]string{"hello-00001.0": "running", "leaving": "leaving", "exited": "exited"} {
+			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: name}))
+			if err != nil || r.Msg.GetInstance().GetId() != want {
+				t.Errorf("ExplainInstance(%s) = %v, %v; want %s", name, r, err, want)
+			}
+		}
+	})
+}

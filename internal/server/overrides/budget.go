@@ -15,25 +15,30 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// findInstance returns the running instance with the given ID, slot, name or address.
 func (c *change) findInstance(name string) (x registry.Instance, _ error) {
 	if !c.observing {
 		return x, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
 	}
-	hint := "run `fairlead instances " + c.record.Service + "`"
-	for _, s := range c.instances {
+	return FindInstance(c.record.Service, c.instances, name)
+}
+
+// FindInstance returns the running instance of a service with the given ID, slot, name or address.
+// During a restart, it prefers the process that is not stopping.
+func FindInstance(serviceName string, instances []engine.InstanceStatus, name string) (x registry.Instance, _ error) {
+	hint := "run `fairlead instances " + serviceName + "`"
+	for _, s := range instances {
 		if name == "" || s.Gone || !slices.Contains([]string{s.ID, s.StableName(), s.Name, s.Address}, name) {
 			continue
 		}
 		if x.ID != "" && x.StableName() != s.StableName() {
-			return x, errcode.New(errcode.Invalid, hint+" and use an ID", "%q matches several instances of %s", name, c.record.Service)
+			return x, errcode.New(errcode.Invalid, hint+" and use an ID", "%q matches several instances of %s", name, serviceName)
 		}
 		if x.ID == "" || x.Terminating {
 			x = s.Instance
 		}
 	}
 	if x.ID == "" {
-		return x, errcode.New(errcode.NotFound, hint, "service %s has no running instance %q", c.record.Service, name)
+		return x, errcode.New(errcode.NotFound, hint, "service %s has no running instance %q", serviceName, name)
 	}
 	return x, nil
 }
@@ -111,8 +116,12 @@ func (c *change) revisionGroups(revision string, states map[string]override.Stat
 }
 
 // budgetError explains why the budget does not allow an override.
-func budgetError(serviceName, target string, a override.Assessment) error {
-	text := alert.New(ReasonBudgetExceeded, "cannot override {target}: {unavailable} of {instances} instances of {service} are unavailable", target, a.Before, a.Instances, serviceName)
+func (c *change) budgetError(target string, a override.Assessment) error {
+	serviceName, action, unavailable := c.record.Service, "override", a.Before
+	if _, overridden := c.record.Active(c.now)[target]; overridden {
+		action, unavailable = "extend the override of", a.After // Before omits the current override
+	}
+	text := alert.New(ReasonBudgetExceeded, "cannot "+action+" {target}: {unavailable} of {instances} instances of {service} are unavailable", target, unavailable, a.Instances, serviceName)
 	text = text.Append(", and its disruption budget allows {max_unavailable}", a.Limit)
 	if a.Last {
 		text.Reason = ReasonLastInstance

@@ -115,7 +115,7 @@ func (m *Manager) Add(ctx context.Context, r Request) (out Result, err error) {
 		reason := override.ReasonAdded
 		if !out.Budget.Allowed() {
 			if !r.ExceedBudget {
-				return budgetError(r.Service, out.Target, out.Budget)
+				return c.budgetError(out.Target, out.Budget)
 			}
 			reason, out.Pending, out.ExpiresAt = override.ReasonRequested, true, c.now.Add(override.ApprovalTimeout)
 		}

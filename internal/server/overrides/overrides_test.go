@@ -166,7 +166,10 @@ func TestApprove_NeedsAnotherUser(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.want("bob approve s1", "ok")
 		f.want("bob approve s1", "not_found")
-		f.want("ann add i1", ReasonBudgetExceeded) // would extend the approved duration
+		_, err := New(f, f, f).Add(t.Context(), Request{"web", "i1", time.Hour, "bad disk", "ann", false})
+		if e, ok := errors.AsType[*errcode.Error](err); !ok || e.Reason != ReasonBudgetExceeded || e.Details["unavailable"] != "2" {
+			t.Errorf("extending the approved override: %v; want a refusal with 2 unavailable instances", err)
+		}
 		f.want("ann exceed i1", "pending")
 		time.Sleep(time.Hour - time.Second)
 		if got := New(f, f, f).Conditions(t.Context(), "web"); len(got) != 1 || got[0].Details["approved_by"] != "bob" {
