@@ -112,9 +112,12 @@ func checkKnownName(role, name string, knownNames []string) error {
 }
 
 func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
-	g := a.store.Durability()
+	g, epoch := a.store.Durability(), ""
+	if e := a.leader.Epoch(); !e.IsZero() { // a standby has none
+		epoch = e.String()
+	}
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
-		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
+		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: epoch, Leading: a.leader.Leading(),
 		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }

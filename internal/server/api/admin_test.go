@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func (w *fixture) keystore() *identity.Keystore {
@@ -204,4 +205,19 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 // retire marks a host as retired in the store.
 func (w *fixture) retire(name string) {
 	w.put(service.KindHost, name, fleet.Host{Name: name, Retired: true})
+}
+
+// standbyLeader is a replica that has no leadership term.
+type standbyLeader struct{ Leader }
+
+func (standbyLeader) Epoch() view.Epoch { return view.Epoch{} }
+
+func TestGetInfo_StandbyHasNoEpoch(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		a := *w.api.admin
+		a.leader = standbyLeader{a.leader}
+		if info, err := a.GetInfo(w.ctx, nil); err != nil || info.Msg.GetEpoch() != "" {
+			t.Errorf("GetInfo = %v, %v; want no epoch", info, err)
+		}
+	})
 }

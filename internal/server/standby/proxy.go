@@ -191,7 +191,7 @@ func (px *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 }
 
 func (px *Proxy) writeLeaderRequiredError(rw http.ResponseWriter, r *http.Request, cause error) {
-	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, rollout history and events still work",
+	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; if no replica becomes the leader, check PostgreSQL",
 		"this request requires the leader: %w", cause)
 	// The write fails only if the client has disconnected.
 	_ = px.errorWriter.Write(rw, r, errcode.ToConnect(err))

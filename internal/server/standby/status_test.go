@@ -1,9 +1,14 @@
 package standby
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
@@ -16,5 +21,16 @@ func TestDescribe_ReportsLeaderAndLeaseAge(t *testing.T) {
 		if got := DescribeLeader(l); got != want {
 			t.Errorf("DescribeLeader = %q, want %q", got, want)
 		}
+	}
+}
+
+// A standby cannot tell a change of leader from an outage of the store, in which no command works.
+func TestProxy_WithoutLeaderSuggestsCheckingTheStore(t *testing.T) {
+	proxy := NewProxy(Config{IsStandby: func() bool { return true }, Leader: func() leader.Info { return leader.Info{} }})
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, fairleadv1connect.AlertAPIServiceListAlertsProcedure, nil)
+	r.Header.Set("Content-Type", "application/json")
+	proxy.Wrap(nil).ServeHTTP(w, r)
+	if got := fmt.Sprint(w.Header(), w.Body); w.Code != http.StatusServiceUnavailable || !strings.Contains(got, "PostgreSQL") {
+		t.Errorf("response = %d %s", w.Code, got)
 	}
 }
