@@ -222,8 +222,17 @@ func (d *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 		msg = "client aborted the TLS handshake; expected while it joins the cluster, otherwise check that it trusts the cluster CA"
 	}
 	d.Log.Log(d.ctx, level, msg, "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
+	if raw.gotHello.Load() && d.ctx.Err() == nil {
+		// A TLS 1.3 client writes before it reads the alert. Closing at once would fail that write with
+		// "broken pipe", which hides the cause. Errors only end the wait.
+		_ = raw.SetReadDeadline(time.Now().Add(alertLinger))
+		_, _ = io.CopyN(io.Discard, raw, 64<<10)
+	}
 	_ = raw.Close()
 }
+
+// alertLinger is how long a client has to read the alert that ended its handshake.
+const alertLinger = 250 * time.Millisecond
 
 // subListenerClosed records that one of the two listeners returned by Split was closed. Once both are, it
 // closes the underlying listener and waits for all goroutines.

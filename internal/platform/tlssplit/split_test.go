@@ -2,13 +2,16 @@ package tlssplit
 
 import (
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
+	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -38,6 +41,29 @@ func TestSplit_IdleClientTimesOutWithoutBlocking(t *testing.T) {
 	if _, err := net.Dial("tcp", ln.Addr().String()); err == nil {
 		t.Error("the socket is still open after both listeners were closed")
 	}
+}
+
+func TestSplit_RejectedClientCanWriteAndReadTheAlert(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := newRole(t, newCA(t, time.Now), identity.Control, "a", time.Now)
+		cfg := newRole(t, newCA(t, time.Now), identity.Host, "h", time.Now).ClientTLS(identity.Control)
+		cfg.VerifyConnection = nil
+		ln := bufconn.Listen(1 << 16)
+		roles, others := Splitter{Match: identity.MayUseInternalGRPC}.Split(ln, server.ServerTLS(identity.ServerOptions{}))
+		defer roles.Close()
+		defer others.Close()
+		conn := tls.Client(must[net.Conn](t)(ln.Dial()), cfg)
+		defer conn.Close()
+		if err := conn.Handshake(); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		must[int](t)(conn.Write([]byte("request")))
+		_, err := conn.Read(make([]byte, 1))
+		if alert, ok := errors.AsType[*net.OpError](err); !ok || alert.Op != "remote error" {
+			t.Errorf("Read = %v, want a TLS alert", err)
+		}
+	})
 }
 
 func TestSplit_ListenersCloseIndependently(t *testing.T) {

@@ -243,11 +243,12 @@ func (e *Enroller) Run(ctx context.Context) error {
 			if mismatch == nil {
 				continue
 			}
-			e.setCAMismatch(mismatch)
 			if err := e.joinOnce(ctx); err != nil {
+				e.setCAMismatch(mismatch) // only now, because it asks the operator for a token
 				e.log.Debug("cannot rejoin the cluster; retrying", "error", err)
 				continue
 			}
+			e.log.Info("replaced the certificate by joining again", "cause", mismatch)
 		}
 		e.setCAMismatch(nil)
 	}
