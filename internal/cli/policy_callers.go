@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -86,25 +87,33 @@ func printDefaultAccess(p *printer, m *fairleadv1.GetDefaultAccessResponse) {
 	}
 	p.line("\nThese callers, seen since %s, %s denied:", formatTime(m.GetObservedSince()), verb)
 	var rows [][]string
+	var commands, anonymous []string
 	for _, s := range m.GetServices() {
+		if s.GetExpose() != "" {
+			commands = append(commands, "fairlead expose "+s.GetService()+" --visibility "+s.GetExpose())
+		}
+		if len(s.GetAllow()) > 0 {
+			commands = append(commands, "fairlead policy allow "+s.GetService()+" "+strings.Join(s.GetAllow(), " "))
+		}
 		for _, c := range s.GetCallers() {
 			name := c.GetCaller()
 			if authz.ParseCaller(name).Role == "gateway" {
 				name += " (clients of its internal listener)"
 			} else if c.GetAnonymous() {
 				name += " (clients without an identity)"
+				anonymous = append(anonymous, s.GetService())
 			}
 			rows = append(rows, []string{name, s.GetService(), formatTime(c.GetLastSeen())})
 		}
 	}
 	p.printTable("CALLER SERVICE LAST-SEEN", rows)
-	p.line("\nTo allow them:")
-	for _, s := range m.GetServices() {
-		if s.GetExpose() != "" {
-			p.line("  fairlead expose %s --visibility %s", s.GetService(), s.GetExpose())
-		}
-		if len(s.GetAllow()) > 0 {
-			p.line("  fairlead policy allow %s %s", s.GetService(), strings.ReplaceAll(strings.Join(s.GetAllow(), " "), authz.Everyone, "'*'"))
-		}
+	if len(commands) > 0 {
+		p.line("\nTo allow them, except DNS and xDS clients without an identity:\n  %s", strings.Join(commands, "\n  "))
+	}
+	if len(anonymous) > 0 {
+		p.line("\nWarning: clients without an identity looked up %s. Anyone who can reach a DNS or xDS\n"+
+			"listener can do that, so check that they are real callers. Any list of callers denies them, even in\n"+
+			"report mode. Give them an identity if you can: the only alternative is to allow '*', which opens\n"+
+			"the service to everyone. See docs/howto/default-deny.md.", strings.Join(slices.Compact(anonymous), ", "))
 	}
 }

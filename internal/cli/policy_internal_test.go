@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -19,5 +20,17 @@ func TestDecodeErrorText(t *testing.T) {
 		if got := decodeErrorText(err); got != want {
 			t.Errorf("%s: got %q, want %q", input, got, want)
 		}
+	}
+}
+
+func TestDefaultAccess_AnonymousClientsGetAWarningAndNoCommand(t *testing.T) {
+	var out strings.Builder
+	printDefaultAccess(&printer{Writer: &out, format: "table"}, &fairleadv1.GetDefaultAccessResponse{Mode: "deny", Services: []*fairleadv1.AffectedService{
+		{Service: "admin", Expose: "cluster-local", Callers: []*fairleadv1.UnlistedCaller{{Caller: "gateway/g", Anonymous: true}}},
+		{Service: "db", Allow: []string{"service/web"}, Callers: []*fairleadv1.UnlistedCaller{{Caller: "dns/r", Anonymous: true}, {Caller: "service/web"}}},
+	}})
+	const want = "  fairlead expose admin --visibility cluster-local\n  fairlead policy allow db service/web\n\nWarning: clients without an identity looked up db."
+	if !strings.Contains(out.String(), want) {
+		t.Errorf("the report lacks %q:\n%s", want, &out)
 	}
 }

@@ -92,7 +92,7 @@ func TestDefaultDeny_Cluster(t *testing.T) {
 		return strings.Contains(report, "caller/batch") && strings.Contains(report, "dns/edge") && strings.Contains(report, "gateway/edge")
 	})
 	code, out, errs := fairlead(t, c.data, "policy", "default", "deny")
-	if t.Log(out, errs); code == 0 || !strings.Contains(out, "fairlead policy allow secret '*'") {
+	if t.Log(out, errs); code == 0 || !strings.Contains(out, "fairlead policy allow secret caller/batch") {
 		t.Fatalf("deny was not refused with a remedy: exit %d", code)
 	}
 	c.cli("policy", "default", "deny", "--force")

@@ -135,7 +135,7 @@ type AffectedService struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Callers []*UnlistedCaller      `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
-	// The entries to add to the service's allowed callers.
+	// The entries to add to the service's allowed callers. They do not cover anonymous DNS and xDS clients.
 	Allow []string `protobuf:"bytes,3,rep,name=allow,proto3" json:"allow,omitempty"`
 	// If set, the service must first be exposed with this visibility (public or cluster-local), or
 	// gateways stop serving it.

@@ -64,7 +64,8 @@ type AffectedService struct {
 	Service string
 	Callers []Caller // sorted
 	// Allow holds the entries to add to the policy. They must be added together, because a list is
-	// enforced in every mode as soon as it has one entry.
+	// enforced in every mode as soon as it has one entry. They do not cover anonymous DNS and xDS
+	// clients, because anyone can cause such a use.
 	Allow []string
 	// Expose, if set, is the visibility with which to expose the service first.
 	Expose string
@@ -126,8 +127,7 @@ func affected(mode authz.Mode, access exposure.Access, callers []Caller) Affecte
 				continue
 			}
 			a.Expose = "cluster-local"
-		case c.Anonymous:
-			a.Allow = append(a.Allow, authz.Everyone)
+		case c.Anonymous: // only opening the service to everyone would allow it
 		case authz.Check(caller, a.Service, list) != nil:
 			a.Allow = append(a.Allow, c.Caller)
 		default:
@@ -135,9 +135,7 @@ func affected(mode authz.Mode, access exposure.Access, callers []Caller) Affecte
 		}
 		a.Callers = append(a.Callers, c)
 	}
-	if slices.Contains(a.Allow, authz.Everyone) {
-		a.Allow, a.Expose = []string{authz.Everyone}, ""
-	} else if len(a.Allow) > 0 && access.Reason == exposure.ReasonPublic {
+	if len(a.Allow) > 0 && access.Reason == exposure.ReasonPublic {
 		a.Expose = "public"
 	}
 	return a

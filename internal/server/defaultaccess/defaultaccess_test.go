@@ -50,7 +50,7 @@ func TestSet_DenyNeedsAnEmptyReport(t *testing.T) {
 		for _, a := range s.Services {
 			got = append(got, fmt.Sprintf("%s %d %v %s", a.Service, len(a.Callers), a.Allow, a.Expose))
 		}
-		const want = "admin 1 [] cluster-local, db 2 [*] , pay 2 [service/web sink/edge] , shop 1 [agent/m1/job] public"
+		const want = "admin 1 [] cluster-local, db 2 [service/web] , pay 2 [service/web sink/edge] , shop 1 [agent/m1/job] public"
 		if strings.Join(got, ", ") != want || err != nil {
 			t.Errorf("Status = %q, %v; want %q", got, err, want)
 		}
