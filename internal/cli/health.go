@@ -17,6 +17,7 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonNoInstances:         "no instances",
 	service.ReasonHostUnreachable:     "host unreachable",
 	service.ReasonHostRevoked:         "host revoked",
+	service.ReasonIdentityRevoked:     "identity revoked",
 	service.ReasonScaledToZero:        "scaled to zero",
 	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",

@@ -1019,7 +1019,8 @@ type ServiceHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	State HealthState            `protobuf:"varint,1,opt,name=state,proto3,enum=fairlead.v1.HealthState" json:"state,omitempty"`
 	// Why the service is not ready: HostUnreachable, InstancesUnhealthy, InstancesNotRunning,
-	// InstancesOverridden, CrashLoop, HostRevoked, NoInstances, NoRevision, Restoring or NotObserved.
+	// InstancesOverridden, CrashLoop, HostRevoked, IdentityRevoked, NoInstances, NoRevision,
+	// Restoring or NotObserved.
 	// A service that is ready has the reason ScaledToZero while it sleeps.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the other counts.

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
@@ -68,6 +69,9 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if c.newState, err = service.Deploy(c.oldState, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
+	if err := w.checkIdentity(ctx, c.newState); err != nil {
+		return Result{}, err
+	}
 	if err := w.Secrets.Claim(ctx, &c.Tx, c.newState.Template); err != nil {
 		return Result{}, err
 	}
@@ -99,6 +103,19 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	return Result{Generation: c.newState.Generation, Message: strings.Join(append(deployNotes(c.newState), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...), "\n")}, nil
+}
+
+// checkIdentity returns an error if d would serve mutual TLS with a revoked identity.
+func (w *Writer) checkIdentity(ctx context.Context, d service.Desired) error {
+	if !d.Template.MTLS {
+		return nil
+	}
+	_, _, revoked, err := records.Get[struct{}](ctx, w.Store, service.KindRevoked, string(identity.Service)+"."+d.Service)
+	if err != nil || !revoked {
+		return err
+	}
+	return errcode.New(errcode.Invalid, "deploy it under a new name; revoked names cannot be reused",
+		"cannot use mTLS: the identity service/%s is revoked, so gateways and resolvers would refuse its instances", d.Service)
 }
 
 // startChange begins an update by reading the service's desired state. It returns a conflict unless

@@ -101,6 +101,9 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			}
 		}
 		next = service.Rollback(*c.oldState, s.catalog, choice, s.revisions)
+		if err := w.checkIdentity(ctx, next); err != nil {
+			return next, err
+		}
 		if err := w.Secrets.Claim(ctx, &c.Tx, next.Template); err != nil {
 			return next, errcode.New(errcode.CodeOf(err), "choose another revision with --to, or deploy again",
 				"cannot roll back to %s: %w", choice.Revision, err)

@@ -126,8 +126,9 @@ func (a *Archiver) cleanUpOrphans(ctx context.Context, previousOrphans map[strin
 		if previousOrphans[name] == nil { // first seen now, so it may be a service that is being created
 			continue
 		}
-		// An orchestrator's service still exists while it is scaled to zero.
-		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator {
+		// An orchestrator's service still exists while it is scaled to zero, and a static one may have
+		// just been declared again.
+		if owner, err := ownership.Owner(ctx, a.Store, name); err != nil || owner == ownership.Orchestrator || owner == ownership.Static {
 			continue
 		}
 		err := a.archiveAll(ctx, name)

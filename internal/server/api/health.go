@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -28,7 +29,8 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
-	h := service.DeployedHealth(c, revisions, cluster, hr.verdicts(c.Service))
+	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
+	h := service.DeployedHealth(c, revisions, cluster, hr.verdicts(c.Service), revoked)
 	h.Restoring = routes.Withheld
 	return h
 }
@@ -95,7 +97,7 @@ func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 	}
 }
 
-// checkServiceExists returns an error if a service has neither instances nor desired state, or if
+// checkServiceExists returns an error if a service has no instances, source or desired state, or if
 // the name is that of a pool, which discovery does not track.
 func (hr *healthReader) checkServiceExists(ctx context.Context, name string) error {
 	if all, _ := hr.sortedInstances(name); len(all) > 0 {
@@ -104,8 +106,10 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed {
 		return nil
 	}
-	if owner, _ := ownership.Owner(ctx, hr.state.Store, name); owner == ownership.Orchestrator {
-		return nil
+	// Discovery sees a source's instances only after its next tick.
+	if owner, err := ownership.Owner(ctx, hr.state.Store, name); err != nil ||
+		owner == ownership.Orchestrator || owner == ownership.Static || owner == ownership.Lease {
+		return err
 	}
 	d, _, err := hr.state.Desired(ctx, name)
 	return cmp.Or(err, d.RequirePort("endpoints, clients or health checks in discovery"))

@@ -27,6 +27,12 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		down     = fairleadv1.HealthState_HEALTH_STATE_DOWN
 	)
 	kill := func(w *fixture) { w.hosts[0] = hostWithSlots(false, time.Second, "a", "b") }
+	revoke := func(w *fixture) {
+		w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
+		if err := w.config.Revocations.Add([]string{"service/hello"}); err != nil {
+			t.Error(err)
+		}
+	}
 	for name, tc := range map[string]struct {
 		change  func(*fixture)
 		state   fairleadv1.HealthState
@@ -63,6 +69,14 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				t.Error(err)
 			}
 		}, down, service.ReasonHostRevoked, 0},
+		"identity revoked": {revoke, ready, "", 2},
+		"identity revoked with mTLS": {func(w *fixture) {
+			revoke(w)
+			w.put(service.KindRevision, "hello-00001", service.Revision{
+				Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{MTLS: true},
+				Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
+			})
+		}, down, service.ReasonIdentityRevoked, 0},
 		"restored routes withheld": {func(w *fixture) {
 			w.hosts[0].Instances = nil
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -209,12 +210,27 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 	})
 }
 
-func TestExplain_LeasedServiceSuggestsInstances(t *testing.T) {
+func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		_, err := w.discovery.SetStaticService(w.ctx, connect.NewRequest(&fairleadv1.SetStaticServiceRequest{
+			Service: "pay", Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}},
+		}))
+		_, policyErr := w.discovery.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: "pay", Policy: &fairleadv1.ServicePolicy{}}))
+		_, contractErr := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: &fairleadv1.HealthContract{}}))
+		_, allowErr := fairleadv1connect.NewCallerAPIServiceClient(http.DefaultClient, w.url).AllowCallers(w.ctx,
+			connect.NewRequest(&fairleadv1.AllowCallersRequest{Service: "pay", Callers: []string{"service/web"}}))
+		if err := errors.Join(err, policyErr, contractErr, allowErr); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestStatus_LeasedServiceSuggestsInstances(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.setSource("legacy", ownership.Lease)
-		_, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "legacy"}))
+		_, err := w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "legacy"}))
 		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "not deployed by Fairlead") || !strings.Contains(errcode.HintOf(err), "fairlead instances legacy") {
-			t.Errorf("ExplainService = %v, hint %s", err, errcode.HintOf(err))
+			t.Errorf("GetStatus = %v, hint %s", err, errcode.HintOf(err))
 		}
 	})
 }

@@ -25,7 +25,7 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	for _, r := range s.ActiveRevisions() {
 		revisions, limits = append(revisions, r.Value), append(limits, LimitWarnings(r.Value, cs)...)
 	}
-	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil)
+	h := DeployedHealth(s.Catalog.Value, revisions, cs, nil, false)
 	out := slices.Concat(h.Alerts(), s.PoolAlerts(cs), cs.ShortageAlerts(s.Service), limits, s.Desired.Value.SleepWarnings(cs))
 	// Discovery raises this alert only for instances that have a process and have been ready.
 	if !s.IsPool() && h.Healthy+h.Unreachable == 0 && h.Unhealthy > 0 {

@@ -26,6 +26,7 @@ const (
 	ReasonNoInstances         HealthReason = "NoInstances"
 	ReasonHostUnreachable     HealthReason = "HostUnreachable"
 	ReasonHostRevoked         HealthReason = "HostRevoked"
+	ReasonIdentityRevoked     HealthReason = "IdentityRevoked"
 	ReasonCrashLoop           HealthReason = "CrashLoop"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
 	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
@@ -54,6 +55,9 @@ type Health struct {
 	UnreachableHosts []string
 	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
 	HostRevoked bool
+	// IdentityRevoked is true if clients refuse a desired instance, because it serves mutual TLS with a
+	// revoked identity. It counts as unhealthy.
+	IdentityRevoked bool
 	// CrashLoop is true if a desired instance is in a crash loop. It counts as unhealthy.
 	CrashLoop bool
 	// Observed is false if this control plane has no current information about the instances.
@@ -102,6 +106,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return HealthUnknown, ReasonRestoring
 	case h.NoRevision:
 		return HealthDown, ReasonNoRevision
+	case h.IdentityRevoked:
+		return impaired, ReasonIdentityRevoked
 	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
 		// Instances outlive their host process, so they may still be serving.
 		return HealthUnknown, ReasonHostUnreachable
@@ -129,8 +135,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 
 // DeployedHealth computes the health of the revisions that have traffic. Instances on hosts that have
 // not connected yet count as unreachable. verdicts is keyed by instance ID. A live instance without a
-// verdict counts as healthy.
-func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth) Health {
+// verdict counts as healthy. revoked is true if the service's identity is revoked.
+func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts map[string]InstanceHealth, revoked bool) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {
 		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
@@ -142,6 +148,11 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 		h.NoRevision = false
 		h.Stopped = r.Template.Kind == PoolWorkload && len(r.Slots) == 0 && (c.Instances == 0 || c.Autoscaling.ScalesToZero())
 		for _, slot := range r.Slots {
+			if revoked && r.Template.MTLS {
+				h.Unhealthy++
+				h.IdentityRevoked = true
+				continue
+			}
 			if cs.Revoked[slot.Host] && !cs.IsRetired(slot.Host) {
 				h.Pending++
 				h.HostRevoked = true
