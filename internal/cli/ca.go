@@ -91,7 +91,7 @@ func printCAStatus(out *printer, s *pb.CAStatus) {
 	case phase == identity.Reissuing && s.GetDependentCount() == 0:
 		out.line("\nNothing depends on the old root. To finish, run `fairlead ca retire`.")
 	case phase == identity.Reissuing:
-		out.line("\nConnected identities renew automatically. Start, renew or revoke the others, then run `fairlead ca retire`.")
+		out.line("\nConnected roles and resolvers renew automatically. Start, renew or revoke the others, then run `fairlead ca retire`.")
 	}
 }
 
@@ -99,6 +99,8 @@ func describeCADependent(phase identity.Phase, d *pb.CADependent) string {
 	switch d.GetReason() {
 	case "OldCertificate":
 		return "uses the old root"
+	case "OldConnection":
+		return "an xDS client is connected with the old root; renew its identity, then restart it"
 	case "OldBundle":
 		if phase == identity.Stable {
 			return "still trusts the retired root"
@@ -109,6 +111,9 @@ func describeCADependent(phase identity.Phase, d *pb.CADependent) string {
 	case "ReplicaBehind":
 		return cmp.Or(d.GetError(), "has not applied this phase yet")
 	case "LockedOut":
+		if identity.Role(d.GetRole()) == identity.Caller {
+			return "its root was retired; run `fairlead identity caller " + d.GetName() + " --reissue --force --out DIR`"
+		}
 		return "its root was retired; it must join again"
 	}
 	return d.GetReason()

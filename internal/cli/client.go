@@ -202,8 +202,19 @@ func isRetryable(err error) bool {
 	return isUnreachable(err) || errors.Is(apiError(err), errcode.Unavailable)
 }
 
+// badCertificateAlert is the text of a TLS alert, for which crypto/tls exports no type.
+const badCertificateAlert = "tls: bad certificate"
+
+var errCertificateRejected = errors.New("the control plane rejected the client certificate")
+
+const rejectedCertificateHint = "for a caller, run `fairlead identity caller NAME --reissue --force --out DIR`; " +
+	"for a copy of the operator credential, repeat `fairlead identity export`"
+
 // apiError restores the code and hint of an error returned by the API.
 func apiError(err error) error {
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" && alert.Err.Error() == badCertificateAlert {
+		return errcode.New(errcode.Unauthenticated, rejectedCertificateHint, "%w, probably because its root CA was retired (%v)", errCertificateRejected, alert)
+	}
 	if err == nil || isUnreachable(err) {
 		return err
 	}

@@ -1,11 +1,20 @@
 package cli
 
 import (
+	"crypto/tls"
+	"errors"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
 type roundTripFunc func(*http.Request) (*http.Response, error)
@@ -42,5 +51,22 @@ func TestSlowWarningTransport_WarnsOnce(t *testing.T) {
 				t.Errorf("%s: unexpected warning count %d or error %v", x.name, warnings, err)
 			}
 		})
+	}
+}
+
+func TestAPIError_ExplainsRejectedCertificate(t *testing.T) {
+	alert := &net.OpError{Op: "remote error", Err: tls.AlertError(42)} // bad_certificate
+	err := apiError(connect.NewError(connect.CodeUnavailable, alert))
+	if !errors.Is(err, errCertificateRejected) || errcode.HintOf(err) == "" || isRetryable(err) {
+		t.Errorf("apiError = %v, want a final error with a hint", err)
+	}
+}
+
+func TestDeployRequest_PoolWithQueueRequiresLeader(t *testing.T) {
+	for queue, want := range map[string]bool{"": false, "mail": true} {
+		req := newDeployRequest(&fairleadv1.DeployRequest{Template: &fairleadv1.Template{Queue: queue}})
+		if got := req.Header().Get(rpcauth.LeaderRequiredHeader) != ""; got != want {
+			t.Errorf("queue %q requires the leader: %v, want %v", queue, got, want)
+		}
 	}
 }

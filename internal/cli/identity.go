@@ -95,19 +95,24 @@ func (cmd *identityShowCmd) Run(c *invocation) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revoked, detail := c.checkRevoked(creds)
-	return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
+	return c.out.printIdentity(creds, cmd.Dir, c.checkRevoked(creds))
 }
 
 // revocationCheckTimeout is short so that `fairlead identity show` does not hang during an outage.
 const revocationCheckTimeout = 3 * time.Second
 
-// checkRevoked makes an API call with creds to find out whether they are revoked. On success, detail
-// is the address of the server that answered. On failure, revoked is nil and detail is the error.
-func (inv *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detail string) {
+// revocationStatus is the result of asking the control plane whether an identity is revoked.
+type revocationStatus struct {
+	revoked bool
+	server  string // the address that answered; empty if none was asked
+	err     error  // set if the status is unknown
+}
+
+// checkRevoked makes an API call with creds to find out whether they are revoked.
+func (inv *invocation) checkRevoked(creds *credential.Dir) revocationStatus {
 	addresses, err := inv.serverAddresses()
 	if err != nil {
-		return nil, err.Error()
+		return revocationStatus{err: err}
 	}
 	ctx, cancel := context.WithTimeout(inv.ctx, revocationCheckTimeout)
 	defer cancel()
@@ -119,10 +124,12 @@ func (inv *invocation) checkRevoked(creds *credential.Dir) (revoked *bool, detai
 		err = apiError(err)
 		switch isRevoked := errcode.HasReason(err, errcode.ReasonRevoked); {
 		case isRevoked, err == nil, errors.Is(err, errcode.Forbidden):
-			return &isRevoked, address
+			return revocationStatus{revoked: isRevoked, server: address}
+		case errors.Is(err, errCertificateRejected):
+			return revocationStatus{err: err}
 		}
 	}
-	return nil, err.Error()
+	return revocationStatus{err: err}
 }
 
 // serverAddresses returns the control-plane addresses, preferring --api to FAIRLEAD_SERVERS.
@@ -139,29 +146,29 @@ func (p *printer) printIssuedIdentity(dir string) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revoked := false // just issued
-	return p.printIdentity(creds, dir, &revoked, "")
+	return p.printIdentity(creds, dir, revocationStatus{})
 }
 
-// printIdentity prints an identity's name, expiry and revocation status. revoked is nil if the status
-// is unknown. detail is the address of the server that was asked, or the reason that the check
-// failed.
-func (p *printer) printIdentity(creds *credential.Dir, dir string, revoked *bool, detail string) error {
+// printIdentity prints an identity's name, expiry and revocation status.
+func (p *printer) printIdentity(creds *credential.Dir, dir string, s revocationStatus) error {
 	if !p.isTable() {
-		all := map[string]any{"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(), "renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": revoked}
-		if revoked == nil {
-			all["revokedUnknown"] = detail
+		all := map[string]any{"identity": creds.ID(), "directory": dir, "expires": creds.NotAfter(), "renewal": creds.RenewAt(), "managed": creds.Managed(), "revoked": s.revoked}
+		if s.err != nil {
+			all["revoked"], all["revokedUnknown"] = nil, s.err.Error()
 		}
 		return p.printValue(all)
 	}
 	p.line("identity %s in %s", creds.ID(), dir)
 	switch {
-	case revoked == nil:
-		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", detail)
-	case *revoked:
-		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead identity list` for details", p.colorize(red, "revoked"), detail)
-	case detail != "":
-		p.line("revoked  no (checked with %s)", detail)
+	case errors.Is(s.err, errCertificateRejected):
+		p.line("%s %v; %s", p.colorize(red, "unusable"), s.err, rejectedCertificateHint)
+		return nil
+	case s.err != nil:
+		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", s.err)
+	case s.revoked:
+		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead identity list` for details", p.colorize(red, "revoked"), s.server)
+	case s.server != "":
+		p.line("revoked  no (checked with %s)", s.server)
 	}
 	left := time.Until(creds.NotAfter())
 	if left > 0 {
@@ -169,7 +176,7 @@ func (p *printer) printIdentity(creds *credential.Dir, dir string, revoked *bool
 	} else {
 		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", creds.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
 	}
-	if revoked != nil && *revoked {
+	if s.revoked {
 		return nil // it cannot be renewed
 	}
 	if creds.Managed() {
@@ -196,8 +203,8 @@ func (cmd *identityRenewCmd) Run(c *invocation) error {
 	}
 	if cmd.IfDue && !creds.Due() {
 		// Contacting the control plane also reveals a CA rotation.
-		if revoked, detail := c.checkRevoked(creds); !creds.Due() {
-			return c.out.printIdentity(creds, cmd.Dir, revoked, detail)
+		if status := c.checkRevoked(creds); !creds.Due() && !errors.Is(status.err, errCertificateRejected) {
+			return c.out.printIdentity(creds, cmd.Dir, status)
 		}
 	}
 	address, err := c.tlsAddress()
@@ -291,6 +298,9 @@ func (cmd *identityRevokeCmd) Run(c *invocation, cl *client) error {
 			"Until then, instances deployed with --handover exclusive are not replaced.", m.GetName())
 	case identity.Gateway:
 		c.out.line("To remove it from the cluster, run `fairlead gateways retire %s`.", m.GetName())
+	case identity.Service:
+		c.out.line("Warning: if %s uses mTLS, it has stopped serving, because gateways and resolvers now refuse its instances. "+
+			"Deploy it under a new name.", m.GetName())
 	case identity.Operator:
 		c.out.line("The local socket still works, and the control plane keeps a valid credential in its data directory.")
 	default:

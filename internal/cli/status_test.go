@@ -64,7 +64,7 @@ func TestPrintIdentity_OmitsRenewalIfRevoked(t *testing.T) {
 	for _, revoked := range []bool{false, true} {
 		var out strings.Builder
 		p := &printer{Writer: &out, format: "table"}
-		err := p.printIdentity(&credential.Dir{}, "creds", &revoked, "")
+		err := p.printIdentity(&credential.Dir{}, "creds", revocationStatus{revoked: revoked})
 		if err != nil || strings.Contains(out.String(), "identity renew") == revoked {
 			t.Errorf("revoked = %v: got %q, %v", revoked, out.String(), err)
 		}

@@ -277,6 +277,7 @@ func (c *controlRole) startRotation(ctx context.Context) {
 	_, port, _ := net.SplitHostPort(c.listenAddr)
 	c.rotation.Replica = host + ":" + port // unlike the process name, it survives a restart
 	c.rotation.Bound = c.api.Attestation.BoundIdentities
+	c.rotation.OldRootClients = c.views.Admission.OldRootClients
 	c.rotation.OwnVersion = func() uint64 {
 		own, _ := c.keys.Current() // issued at startup
 		return credential.CAVersion(own.Leaf)

@@ -65,6 +65,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.Name, Session: newSessionID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
 		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, ReporterID: reporterID, Log: p.log.With("component", "relay"),
+		OldRootClients: r.keys.OldRootClients,
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
@@ -90,7 +91,8 @@ func (r *relayRole) openOutputs(o options.Relay) (err error) {
 		Outputs:     o.Outputs,
 		dnsIdentity: downstream.Identity{Caller: authz.Caller{Role: "dns", Name: o.Name}, Anonymous: true},
 		serverOptions: []grpc.ServerOption{
-			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked})), grpc.StreamInterceptor(guard.Stream),
+			grpc.Creds(r.keys.TLSServerCredentials(identity.ServerOptions{Revoked: r.revoked, ThirdParty: true})),
+			grpc.StreamInterceptor(guard.Stream),
 		},
 		xds: xds.Config{
 			Remote: true,

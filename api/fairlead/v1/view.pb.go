@@ -1528,9 +1528,12 @@ type RelayState struct {
 	// The address for subscribers. Empty while the relay accepts none.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	// The number of connected subscribers.
-	Subscribers   uint32 `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Subscribers uint32 `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
+	// While a CA rotation reissues certificates, some of the xDS clients (ROLE/NAME) that are connected
+	// with a certificate from the old root.
+	OldRootClients []string `protobuf:"bytes,3,rep,name=old_root_clients,json=oldRootClients,proto3" json:"old_root_clients,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RelayState) Reset() {
@@ -1575,6 +1578,13 @@ func (x *RelayState) GetSubscribers() uint32 {
 		return x.Subscribers
 	}
 	return 0
+}
+
+func (x *RelayState) GetOldRootClients() []string {
+	if x != nil {
+		return x.OldRootClients
+	}
+	return nil
 }
 
 // SubscribeHello identifies a subscriber.
@@ -3839,11 +3849,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06roster\x18\x06 \x01(\v2\x13.fairlead.v1.RosterH\x00R\x06roster\x12/\n" +
 	"\x05relay\x18\n" +
 	" \x01(\v2\x17.fairlead.v1.RelayStateH\x00R\x05relayB\t\n" +
-	"\amessage\"H\n" +
+	"\amessage\"r\n" +
 	"\n" +
 	"RelayState\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12 \n" +
-	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\"\xd1\x01\n" +
+	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x12(\n" +
+	"\x10old_root_clients\x18\x03 \x03(\tR\x0eoldRootClients\"\xd1\x01\n" +
 	"\x0eSubscribeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12\x18\n" +

@@ -106,6 +106,9 @@ func (r *Relay) Next(newStream bool) (m *pb.SubscribeRequest) {
 		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Inspector.Roster(request)}}
 	}
 	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.SubscriberCount() + hubClients)}
+	if r.cfg.OldRootClients != nil {
+		now.OldRootClients = r.cfg.OldRootClients()
+	}
 	if draining {
 		now.Address = ""
 	}

@@ -53,6 +53,8 @@ type Config struct {
 	ReporterID func(ctx context.Context) (string, error)
 	// OnDenied, if set, is called when a client subscribes to a service that it may not call.
 	OnDenied func(err error)
+	// OldRootClients, if set, lists the xDS clients that retiring the CA's old root would disconnect.
+	OldRootClients func() []string
 	// IdleTTL is how long a view stays cached after its last subscriber leaves. The default is 1h.
 	IdleTTL time.Duration
 	// Clock must be monotonic; nil means time.Now.

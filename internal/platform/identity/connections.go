@@ -29,6 +29,8 @@ type peerConn struct {
 	// notify means that the connection is also closed if the peer's CA version is out of date. The
 	// peer then sees the current version in the next handshake, and renews its certificate.
 	notify bool
+	// thirdParty is the peer if the server has the option ThirdParty, and otherwise nil.
+	thirdParty *Peer
 }
 
 // connSet holds the connections that were authenticated with one keystore.
@@ -54,6 +56,31 @@ func (k *Keystore) track(c *peerConn) (untrack func()) {
 		defer k.conns.mu.Unlock()
 		delete(k.conns.conns, c)
 	}
+}
+
+// MaxOldRootClients limits the lists of clients that are connected with the old root.
+const MaxOldRootClients = 100
+
+// OldRootClients lists the third-party clients that are connected with a certificate from the old root,
+// as sorted ROLE/NAME. It is empty unless k's own certificate was issued in the phase [Reissuing].
+func (k *Keystore) OldRootClients() []string {
+	own, err := k.Current()
+	if err != nil {
+		return nil
+	}
+	roots := Roots{Version: credential.CAVersion(own.Leaf)}
+	if roots.Phase() != Reissuing {
+		return nil
+	}
+	found := map[string]bool{}
+	k.conns.mu.Lock()
+	for c := range k.conns.conns {
+		if p := c.thirdParty; p != nil && p.CAVersion < roots.Version {
+			found[string(p.ID.Role)+"/"+p.ID.Name] = true
+		}
+	}
+	k.conns.mu.Unlock()
+	return slices.Sorted(maps.Keys(found))[:min(len(found), MaxOldRootClients)]
 }
 
 func (k *Keystore) trusts(chain []*x509.Certificate) bool {

@@ -67,13 +67,14 @@ func (k *Keystore) ServerCredentials(revoked *RevocationList) credentials.Transp
 // handshake and then check the peer as [Keystore.ServerCredentials] does.
 func (k *Keystore) TLSServerCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
-	return serverCreds{keys: k, tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}
+	return serverCreds{keys: k, tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked, thirdParty: opt.ThirdParty}
 }
 
 type serverCreds struct {
-	keys      *Keystore
-	tlsConfig *tls.Config     // nil if the listener performs the handshake
-	revoked   *RevocationList // may be nil
+	keys       *Keystore
+	tlsConfig  *tls.Config     // nil if the listener performs the handshake
+	revoked    *RevocationList // may be nil
+	thirdParty bool
 }
 
 func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -101,7 +102,11 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		SPIFFEID:       &url.URL{Scheme: "spiffe", Host: p.ID.TrustDomain, Path: "/" + string(p.ID.Role) + "/" + p.ID.Name},
 	}
 	stop := c.revoked.OnRevoke(p, func() { _ = conn.Close() })
-	untrack := c.keys.track(&peerConn{conn: conn, chain: cs.PeerCertificates, notify: true})
+	tracked := &peerConn{conn: conn, chain: cs.PeerCertificates, notify: true}
+	if c.thirdParty {
+		tracked.thirdParty = &p
+	}
+	untrack := c.keys.track(tracked)
 	expiry := time.AfterFunc(p.NotAfter.Sub(now()), func() { _ = conn.Close() })
 	return &trackedConn{conn, func() {
 		expiry.Stop()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -170,6 +171,40 @@ func TestRotation_ClosesConnections(t *testing.T) {
 		if !connect(old, false).Load() {
 			t.Error("a handshake that finished after retirement kept its connection")
 		}
+	})
+}
+
+func TestRotation_ListsThirdPartyClientsWithOldRoot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca := newCA(t, time.Now)
+		server, old := newRole(t, ca, Relay, "r", time.Now), newRole(t, ca, Caller, "envoy", time.Now)
+		connect := func(peer *Keystore, thirdParty bool) net.Conn {
+			a, b := bufferedPipe()
+			cfg := peer.ClientTLS(Relay)
+			cfg.NextProtos = []string{"h2"}
+			go func() { _, _ = tls.Client(b, cfg).Read(make([]byte, 1)) }()
+			conn, _, err := server.TLSServerCredentials(ServerOptions{ThirdParty: thirdParty}).ServerHandshake(a)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { conn.Close() })
+			return conn
+		}
+		want := func(clients ...string) {
+			t.Helper()
+			if got := server.OldRootClients(); !slices.Equal(got, clients) {
+				t.Errorf("OldRootClients = %q, want %q", got, clients)
+			}
+		}
+		advance(t, ca, 2)
+		reissue(t, ca, server)
+		connect(old, false) // a resolver keeps its connection after it renews
+		connect(newRole(t, ca, Caller, "restarted", time.Now), true)
+		want()
+		envoy := connect(old, true)
+		want("caller/envoy")
+		envoy.Close()
+		want()
 	})
 }
 

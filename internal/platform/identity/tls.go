@@ -19,6 +19,9 @@ type ServerOptions struct {
 	Revoked *RevocationList
 	// NextProtos lists ALPN protocols in order of preference. The default is h2 and http/1.1.
 	NextProtos []string
+	// ThirdParty means that the clients of a gRPC server may never load a renewed certificate.
+	// [Keystore.OldRootClients] lists them.
+	ThirdParty bool
 }
 
 // ClientTLS returns a configuration that accepts servers with one of the expected roles. If the

@@ -61,7 +61,10 @@ type Manager struct {
 	OwnVersion func() uint64
 	// Bound lists the services and callers that obtain certificates by attestation.
 	Bound func(context.Context) ([]identity.ID, error)
-	Log   *slog.Logger
+	// OldRootClients lists the xDS clients (ROLE/NAME) that are connected with a certificate from the old
+	// root. Only the leader knows them, so they are part of its report in the store.
+	OldRootClients func() []string
+	Log            *slog.Logger
 
 	renewalAlerts atomic.Pointer[alert.List]
 }
@@ -177,7 +180,7 @@ func (m *Manager) Retire(ctx context.Context, force bool) error {
 		}
 		dependents, err := m.dependents(ctx, r)
 		if err == nil && len(dependents) > 0 {
-			return refuse(ReasonRootInUse, "`fairlead ca status` lists them; renew or revoke them, or add --force to lock them out",
+			return refuse(ReasonRootInUse, "`fairlead ca status` lists them; renew, restart or revoke them, or add --force to lock them out",
 				"cannot retire the old root: it is still used by %s", summarize(dependents))
 		}
 		return err

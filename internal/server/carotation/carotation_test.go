@@ -71,7 +71,8 @@ func (c *cluster) open(name, caDir string) *Manager {
 	return &Manager{
 		Store: c.store, Keyring: &keyring.Keyring{Path: c.keyFile, Store: c.store}, CA: ca, Replica: name,
 		OwnVersion: func() uint64 { return ca.Roots().Version }, Log: slog.New(slog.DiscardHandler),
-		Bound: func(context.Context) ([]identity.ID, error) { return c.bound, nil },
+		Bound:          func(context.Context) ([]identity.ID, error) { return c.bound, nil },
+		OldRootClients: func() []string { return nil },
 	}
 }
 
@@ -170,6 +171,22 @@ func TestRetire_RefusedWhileOldRootIsUsed(t *testing.T) {
 		c.wantRefusal(a.Retire(operator, false), ReasonRootInUse)
 		c.check(lagging.Retire(c.Context(), false))
 		c.want(a, "stable batch:OldBundle gw:OldBundle h1:OldBundle")
+	})
+}
+
+func TestRetire_RefusedWhileXDSClientUsesOldRoot(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		leader, standby := c.open("a", c.copyCA()), c.open("b", c.copyCA())
+		c.rotate(leader)
+		clients := []string{"caller/envoy"}
+		leader.OldRootClients = func() []string { return clients }
+		c.run(maxDistribution, leader, standby)
+		c.renew(leader, "caller/envoy")
+		c.want(standby, "reissuing envoy:OldConnection")
+		c.wantRefusal(standby.Retire(c.Context(), false), ReasonRootInUse)
+		clients = nil
+		c.run(2*pollInterval, leader)
+		c.check(standby.Retire(c.Context(), false))
 	})
 }
 

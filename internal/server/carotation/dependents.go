@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -30,12 +31,15 @@ const (
 	OldBundle Reason = "OldBundle"
 	// OldCertificate means that the old root signed its certificate, or one that a host holds for a service.
 	OldCertificate Reason = "OldCertificate"
+	// OldConnection means that an xDS client is connected with a certificate from the old root, even if the
+	// identity has been renewed.
+	OldConnection Reason = "OldConnection"
 	// AttestedCertificates means that the old root may have signed certificates for a binding. Those are
 	// not recorded, so they count until they have expired.
 	AttestedCertificates Reason = "AttestedCertificates"
 	// ReplicaBehind means that a control-plane replica has not applied the current phase.
 	ReplicaBehind Reason = "ReplicaBehind"
-	// LockedOut means that its root was retired, so it must join again.
+	// LockedOut means that its root was retired, so it must join again or be reissued.
 	LockedOut Reason = "LockedOut"
 )
 
@@ -62,7 +66,7 @@ func (m *Manager) dependents(ctx context.Context, roots *identity.Roots) ([]Depe
 	if roots.Version == 0 {
 		return nil, nil
 	}
-	out, err := m.laggingReplicas(ctx, roots)
+	out, err := m.reportedDependents(ctx, roots)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +128,9 @@ func summarize(dependents []Dependent) string {
 	const maxListed = 5
 	var names []string
 	for _, d := range dependents[:min(len(dependents), maxListed)] {
-		names = append(names, string(d.Role)+"/"+d.Name)
+		if name := string(d.Role) + "/" + d.Name; !slices.Contains(names, name) {
+			names = append(names, name)
+		}
 	}
 	if len(dependents) > maxListed {
 		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), len(dependents)-maxListed)
@@ -134,10 +140,11 @@ func summarize(dependents []Dependent) string {
 
 // replicaRecord is a replica's report of its progress.
 type replicaRecord struct {
-	Name    string    `json:"name"`
-	Version uint64    `json:"version"`
-	Error   string    `json:"error,omitempty"`
-	At      time.Time `json:"at"`
+	Name           string    `json:"name"`
+	Version        uint64    `json:"version"`
+	Error          string    `json:"error,omitempty"`
+	At             time.Time `json:"at"`
+	OldRootClients []string  `json:"oldRootClients,omitempty"`
 }
 
 // report stores this replica's version, and the error that keeps it from advancing.
@@ -146,7 +153,10 @@ func (p *poller) report(ctx context.Context, cause error) error {
 	if cause != nil {
 		rec.Error = cause.Error()
 	}
-	if rec == p.reported && time.Since(rec.At) < reportInterval {
+	if clients := p.OldRootClients(); len(clients) > 0 {
+		rec.OldRootClients = clients[:min(len(clients), identity.MaxOldRootClients)]
+	}
+	if reflect.DeepEqual(rec, p.reported) && time.Since(rec.At) < reportInterval {
 		return nil
 	}
 	rec.At = time.Now()
@@ -160,12 +170,19 @@ func (p *poller) report(ctx context.Context, cause error) error {
 	return nil
 }
 
-func (m *Manager) laggingReplicas(ctx context.Context, roots *identity.Roots) (out []Dependent, _ error) {
+// reportedDependents returns the replicas that are behind, and the clients that replicas report.
+func (m *Manager) reportedDependents(ctx context.Context, roots *identity.Roots) (out []Dependent, _ error) {
 	replicas, err := records.List[replicaRecord](ctx, m.Store, kindReplica, "")
 	for _, r := range replicas {
 		// A replica stops reporting when it has applied the retirement, so only an error counts then.
 		if r.Version < roots.Version && time.Since(r.At) < replicaTimeout && (roots.Phase() != identity.Stable || r.Error != "") {
 			out = append(out, Dependent{Role: identity.Control, Name: r.Name, Reason: ReplicaBehind, Error: r.Error})
+		}
+		if roots.Phase() == identity.Reissuing && time.Since(r.At) < replicaTimeout {
+			for _, client := range r.OldRootClients {
+				role, name, _ := strings.Cut(client, "/")
+				out = append(out, Dependent{Role: identity.Role(role), Name: name, Reason: OldConnection})
+			}
 		}
 	}
 	return out, err

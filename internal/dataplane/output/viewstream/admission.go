@@ -172,6 +172,18 @@ func (a *Admission) EstimateSubscribers() int {
 	return a.subscriberEstimate.Size()
 }
 
+// OldRootClients returns the xDS clients that connected relays report as using the CA's old root, as
+// sorted ROLE/NAME.
+func (a *Admission) OldRootClients() (all []string) {
+	a.index.mu.Lock()
+	for _, sub := range a.relays {
+		all = append(all, sub.relayState.GetOldRootClients()...)
+	}
+	a.index.mu.Unlock()
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
 // setRelayStateLocked records a relay's address and subscriber count.
 func (a *Admission) setRelayStateLocked(sub *subscriber, m *pb.RelayState) {
 	sub.relayState = m
