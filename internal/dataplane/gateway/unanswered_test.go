@@ -126,11 +126,13 @@ func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
 }
 
 func TestAbandonedRequest_HTTP2ControlFramesAreNoAnswer(t *testing.T) {
-	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = time.Nanosecond })
+	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
 	a := &hangingBackend{in: make(chan struct{})}
 	r.serveAt(r.dualBackend(a), "http2", 1)
 	caller := r.sendHanging(a, hangRequest)
 	r.addHealthyPeer()
+	asked := time.Now() // the gateway may record the request as sent a little after its arrival
+	until(t, "AbandonedAfter elapses", func() bool { return time.Since(asked) > 5*abandonAfter })
 	caller.Close()
 	r.awaitMetric(1, "fairlead_gateway_unanswered_total")
 }
