@@ -211,7 +211,7 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 		code, _, _, _ := f.tryGet("hello", "/")
 		return code == 200
 	})
-	if now := f.pidsOf("hello", 2); !slices.Equal(now, pids) {
+	if now := f.pidsOf("hello", 2); !slices.Equal(slices.Sorted(slices.Values(now)), slices.Sorted(slices.Values(pids))) {
 		t.Errorf("the instances changed from %v to %v", pids, now)
 	}
 	if log := f.gw.out.String() + f.control.out.String(); strings.Contains(log, "invalid signature") {
