@@ -52,6 +52,8 @@ type Attributes struct {
 	// Revoked lists revoked identities as sorted ROLE/NAME: the service itself, and hosts. Clients of
 	// mTLS endpoints reject the certificates that were issued to them.
 	Revoked []string `json:"revoked,omitempty"`
+	// Failover lists the other regions that can serve the service's requests.
+	Failover Failover `json:"failover,omitzero"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }

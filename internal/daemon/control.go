@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/platform/audit"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
@@ -79,6 +80,7 @@ type controlRole struct {
 	artifactGC  artifact.GarbageCollector
 	leaderProxy *standby.Proxy
 	revoked     *identity.RevocationList
+	federation  federation.Holder
 
 	// listenAddr is the API's bound address. dialAddr reaches the API from this machine.
 	listenAddr, dialAddr string

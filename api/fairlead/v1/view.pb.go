@@ -2782,7 +2782,9 @@ type ViewAttributes struct {
 	// Set while the endpoints are gateways that hold requests until an instance has started.
 	ScaledToZero bool `protobuf:"varint,11,opt,name=scaled_to_zero,json=scaledToZero,proto3" json:"scaled_to_zero,omitempty"`
 	// The revoked identities, as sorted ROLE/NAME, whose certificates mTLS endpoints must not present.
-	Revoked       []string `protobuf:"bytes,12,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	Revoked []string `protobuf:"bytes,12,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	// Set if the service's policy lists other regions.
+	Failover      *ViewFailover `protobuf:"bytes,13,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2901,6 +2903,149 @@ func (x *ViewAttributes) GetRevoked() []string {
 	return nil
 }
 
+func (x *ViewAttributes) GetFailover() *ViewFailover {
+	if x != nil {
+		return x.Failover
+	}
+	return nil
+}
+
+// ViewFailover describes the regions that can serve a service's requests.
+type ViewFailover struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The local region, and then the others in order of preference.
+	Regions []*RegionStatus `protobuf:"bytes,1,rep,name=regions,proto3" json:"regions,omitempty"`
+	// The largest share of requests that may leave the local region because of bad health.
+	MaxSpillPercent uint32 `protobuf:"varint,2,opt,name=max_spill_percent,json=maxSpillPercent,proto3" json:"max_spill_percent,omitempty"`
+	// The local gateway listeners through which clients reach other regions, as sorted IP:port.
+	Gateways      []string `protobuf:"bytes,3,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewFailover) Reset() {
+	*x = ViewFailover{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewFailover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewFailover) ProtoMessage() {}
+
+func (x *ViewFailover) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
+func (*ViewFailover) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ViewFailover) GetRegions() []*RegionStatus {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
+func (x *ViewFailover) GetMaxSpillPercent() uint32 {
+	if x != nil {
+		return x.MaxSpillPercent
+	}
+	return 0
+}
+
+func (x *ViewFailover) GetGateways() []string {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
+// RegionStatus is a region's ability to serve one service.
+type RegionStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The percentage of the expected instances that are healthy.
+	HealthyPercent uint32 `protobuf:"varint,2,opt,name=healthy_percent,json=healthyPercent,proto3" json:"healthy_percent,omitempty"`
+	// The percentage of its usual traffic that the region accepts; 0 while it is evacuated.
+	AdmitPercent uint32 `protobuf:"varint,3,opt,name=admit_percent,json=admitPercent,proto3" json:"admit_percent,omitempty"`
+	// The latest region signal that admit_percent takes into account.
+	SignalSequence uint64 `protobuf:"varint,4,opt,name=signal_sequence,json=signalSequence,proto3" json:"signal_sequence,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RegionStatus) Reset() {
+	*x = RegionStatus{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegionStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegionStatus) ProtoMessage() {}
+
+func (x *RegionStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
+func (*RegionStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RegionStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RegionStatus) GetHealthyPercent() uint32 {
+	if x != nil {
+		return x.HealthyPercent
+	}
+	return 0
+}
+
+func (x *RegionStatus) GetAdmitPercent() uint32 {
+	if x != nil {
+		return x.AdmitPercent
+	}
+	return 0
+}
+
+func (x *RegionStatus) GetSignalSequence() uint64 {
+	if x != nil {
+		return x.SignalSequence
+	}
+	return 0
+}
+
 // EndpointRemoval drops an endpoint from a view.
 type EndpointRemoval struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2913,7 +3058,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3070,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3083,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -2966,7 +3111,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3123,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3136,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3019,7 +3164,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3176,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3189,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3075,7 +3220,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3232,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3245,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -3139,7 +3284,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3296,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3309,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -3228,7 +3373,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3385,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3398,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -3291,7 +3436,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3303,7 +3448,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3316,7 +3461,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -3355,7 +3500,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3512,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3525,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -3436,7 +3581,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3448,7 +3593,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3461,7 +3606,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -3571,7 +3716,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3583,7 +3728,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3596,7 +3741,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Endpoint) GetId() string {
@@ -3685,7 +3830,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3697,7 +3842,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3710,7 +3855,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -3951,7 +4096,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xf7\x03\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xae\x04\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -3966,10 +4111,20 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bgateways\x18\n" +
 	" \x03(\tR\bgateways\x12$\n" +
 	"\x0escaled_to_zero\x18\v \x01(\bR\fscaledToZero\x12\x18\n" +
-	"\arevoked\x18\f \x03(\tR\arevoked\x1a9\n" +
+	"\arevoked\x18\f \x03(\tR\arevoked\x125\n" +
+	"\bfailover\x18\r \x01(\v2\x19.fairlead.v1.ViewFailoverR\bfailover\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\fViewFailover\x123\n" +
+	"\aregions\x18\x01 \x03(\v2\x19.fairlead.v1.RegionStatusR\aregions\x12*\n" +
+	"\x11max_spill_percent\x18\x02 \x01(\rR\x0fmaxSpillPercent\x12\x1a\n" +
+	"\bgateways\x18\x03 \x03(\tR\bgateways\"\x99\x01\n" +
+	"\fRegionStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
+	"\x0fhealthy_percent\x18\x02 \x01(\rR\x0ehealthyPercent\x12#\n" +
+	"\radmit_percent\x18\x03 \x01(\rR\fadmitPercent\x12'\n" +
+	"\x0fsignal_sequence\x18\x04 \x01(\x04R\x0esignalSequence\"U\n" +
 	"\x0fEndpointRemoval\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
@@ -4071,7 +4226,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -4108,23 +4263,25 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionsRejected)(nil), // 32: fairlead.v1.SubscriptionsRejected
 	(*ViewChange)(nil),            // 33: fairlead.v1.ViewChange
 	(*ViewAttributes)(nil),        // 34: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),       // 35: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 36: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 37: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 38: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 39: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 40: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 41: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 42: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 43: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 44: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 45: fairlead.v1.ZoneStatus
-	nil,                           // 46: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 47: fairlead.v1.Epoch
-	(*Version)(nil),               // 48: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 49: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 50: google.protobuf.Timestamp
-	(*Route)(nil),                 // 51: fairlead.v1.Route
+	(*ViewFailover)(nil),          // 35: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 36: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 37: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 38: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 39: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 40: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 41: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 42: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 43: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 44: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 45: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 46: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 47: fairlead.v1.ZoneStatus
+	nil,                           // 48: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 49: fairlead.v1.Epoch
+	(*Version)(nil),               // 50: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 51: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 52: google.protobuf.Timestamp
+	(*Route)(nil),                 // 53: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -4133,35 +4290,35 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	13, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	47, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	48, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	49, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	50, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	49, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	51, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	12, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	49, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	51, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	8,  // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	10, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	11, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
 	9,  // 17: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	50, // 18: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	52, // 18: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	15, // 19: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	17, // 20: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	7,  // 21: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	16, // 22: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	47, // 23: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	49, // 24: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	48, // 25: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	48, // 26: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	47, // 27: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	51, // 28: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	49, // 23: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	51, // 24: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	50, // 25: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	50, // 26: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	49, // 27: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	53, // 28: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	20, // 29: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	22, // 30: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	24, // 31: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	7,  // 32: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	38, // 33: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	42, // 34: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	40, // 33: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	44, // 34: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	19, // 35: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	21, // 36: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	23, // 37: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
@@ -4175,40 +4332,42 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	32, // 45: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
 	7,  // 46: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	16, // 47: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	41, // 48: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	43, // 48: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
 	30, // 49: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
 	29, // 50: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
 	33, // 51: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	49, // 52: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	47, // 53: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	49, // 54: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	51, // 52: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	49, // 53: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	51, // 54: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
 	30, // 55: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
 	6,  // 56: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	44, // 57: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	35, // 58: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	45, // 59: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	46, // 57: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	37, // 58: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	47, // 59: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
 	34, // 60: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	47, // 61: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	46, // 62: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	36, // 63: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	37, // 64: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	0,  // 65: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	39, // 66: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	49, // 67: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	40, // 68: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	43, // 69: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	21, // 70: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 71: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 72: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 73: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	18, // 74: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	14, // 75: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	28, // 76: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	75, // [75:77] is the sub-list for method output_type
-	73, // [73:75] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	49, // 61: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	48, // 62: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	38, // 63: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	39, // 64: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	35, // 65: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	36, // 66: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 67: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	41, // 68: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	51, // 69: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	42, // 70: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	45, // 71: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	21, // 72: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 73: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 74: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 75: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	18, // 76: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	14, // 77: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	28, // 78: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	77, // [77:79] is the sub-list for method output_type
+	75, // [75:77] is the sub-list for method input_type
+	75, // [75:75] is the sub-list for extension type_name
+	75, // [75:75] is the sub-list for extension extendee
+	0,  // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -4254,7 +4413,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   45,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

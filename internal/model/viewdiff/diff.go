@@ -111,7 +111,13 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		slices.Equal(a.Callers, b.Callers) && a.AnyZone == b.AnyZone && a.GuardFloor == b.GuardFloor &&
 		slices.EqualFunc(a.Tags, b.Tags, equalTag) && slices.EqualFunc(a.Shares, b.Shares, equalShare) &&
 		a.Deployed == b.Deployed && a.ScaledToZero == b.ScaledToZero && slices.Equal(a.Gateways, b.Gateways) &&
-		slices.Equal(a.Revoked, b.Revoked) && a.Unrecognized == b.Unrecognized
+		slices.Equal(a.Revoked, b.Revoked) && EqualFailover(&a.Failover, &b.Failover) && a.Unrecognized == b.Unrecognized
+}
+
+// EqualFailover reports whether a and b have the same content.
+func EqualFailover(a, b *view.Failover) bool {
+	return slices.Equal(a.Regions, b.Regions) && a.MaxSpillPercent == b.MaxSpillPercent &&
+		slices.Equal(a.Gateways, b.Gateways) && a.Unrecognized == b.Unrecognized
 }
 
 func equalTag(a, b view.Tag) bool {

@@ -107,7 +107,16 @@ func attributesDigest(a *view.Attributes) Digest {
 	for _, s := range a.Shares {
 		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Raw(s.Unrecognized))
 	}
-	return Hash(m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked).Raw(a.Unrecognized))
+	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
+	return Hash(m.Optional(13, encodeFailover(&a.Failover)).Raw(a.Unrecognized))
+}
+
+func encodeFailover(f *view.Failover) (m canonical.Message) {
+	for _, r := range f.Regions {
+		m = m.Nested(1, canonical.Message{}.Text(1, r.Name).Int(2, int64(r.HealthyPercent)).
+			Int(3, int64(r.AdmitPercent)).Int(4, int64(r.SignalSequence)).Raw(r.Unrecognized))
+	}
+	return m.Int(2, int64(f.MaxSpillPercent)).List(3, f.Gateways).Raw(f.Unrecognized)
 }
 
 // verdictsByNumber is indexed by protobuf enum number, where 0 means unspecified.

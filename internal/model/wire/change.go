@@ -30,6 +30,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: mapSlice(a.Tags, tagProto), Shares: mapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
+			Failover: FailoverProto(&a.Failover),
 		})
 	}
 	return p
@@ -59,6 +60,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: mapSlice(a.Tags, decodeTag), Shares: mapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
+			Failover: Failover(a.Failover),
 			Unrecognized: unknownFields(a),
 		}
 	}
@@ -134,6 +136,38 @@ func shareProto(s view.Share) *pb.RouteShare {
 
 func decodeShare(p *pb.RouteShare) view.Share {
 	return view.Share{Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Unrecognized: unknownFields(p)}
+}
+
+// FailoverProto encodes f. It returns nil if failover is not enabled.
+func FailoverProto(f *view.Failover) *pb.ViewFailover {
+	if !f.Enabled() {
+		return nil
+	}
+	return withUnknownFields(f.Unrecognized, &pb.ViewFailover{
+		MaxSpillPercent: clampUint32(f.MaxSpillPercent), Gateways: f.Gateways,
+		Regions: mapSlice(f.Regions, func(r view.RegionStatus) *pb.RegionStatus {
+			return withUnknownFields(r.Unrecognized, &pb.RegionStatus{
+				Name: r.Name, HealthyPercent: clampUint32(r.HealthyPercent), AdmitPercent: clampUint32(r.AdmitPercent),
+				SignalSequence: r.SignalSequence,
+			})
+		}),
+	})
+}
+
+// Failover is the inverse of [FailoverProto].
+func Failover(p *pb.ViewFailover) view.Failover {
+	if p == nil {
+		return view.Failover{}
+	}
+	return view.Failover{
+		MaxSpillPercent: int(min(p.MaxSpillPercent, 100)), Gateways: p.Gateways, Unrecognized: unknownFields(p),
+		Regions: mapSlice(p.Regions, func(r *pb.RegionStatus) view.RegionStatus {
+			return view.RegionStatus{
+				Name: r.Name, HealthyPercent: int(min(r.HealthyPercent, 100)), AdmitPercent: int(min(r.AdmitPercent, 100)),
+				SignalSequence: r.SignalSequence, Unrecognized: unknownFields(r),
+			}
+		}),
+	}
 }
 
 // unknownFields returns the fields of m that this program does not recognize.

@@ -1,0 +1,83 @@
+package federation
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// SpillThresholdPercent is the percentage of healthy instances below which a region passes some of its
+// requests to the next one. Healthy instances then carry at most 100/70 of their usual load.
+const SpillThresholdPercent = 70
+
+// Split is the division of a service's requests between regions. Its shares add up to 1.
+type Split struct {
+	Local float64
+	// Peers lists the other regions that have healthy instances and accept traffic, in order of
+	// preference. One with a zero share is used only if another region fails a request.
+	Peers []PeerShare
+}
+
+// PeerShare is the fraction of requests for one peer region.
+type PeerShare struct {
+	Region string
+	Share  float64
+}
+
+// Plan divides a service's requests between the regions in f. Each region in turn takes as many of the
+// remaining requests as its health and evacuation state allow.
+//
+// An evacuation is a preference. Requests that no region takes stay local if any local instance is
+// healthy, and otherwise go to the best peer, even an evacuated one.
+func Plan(f *view.Failover, signal Signal) Split {
+	if !f.Enabled() {
+		return Split{Local: 1}
+	}
+	local, peers := f.Regions[0], f.Regions[1:]
+	minLocal := 1 - float64(f.MaxSpillPercent)/100
+	split := Split{Local: admitted(local, signal) * max(capacity(local), minLocal)}
+	rest := 1 - split.Local
+	for _, r := range peers {
+		if fraction := admitted(r, signal) * capacity(r); fraction > 0 {
+			split.Peers = append(split.Peers, PeerShare{r.Name, rest * fraction})
+			rest -= rest * fraction
+		}
+	}
+	usable := slices.DeleteFunc(slices.Clone(peers), func(r view.RegionStatus) bool { return r.HealthyPercent == 0 })
+	switch {
+	case rest == 0:
+	case len(split.Peers) > 0 && local.HealthyPercent == 0:
+		best := slices.MaxFunc(split.Peers, func(a, b PeerShare) int { return cmp.Compare(a.Share, b.Share) })
+		split.Peers[slices.Index(split.Peers, best)].Share += rest
+	case local.HealthyPercent == 0 && len(usable) > 0:
+		split.Peers = []PeerShare{{usable[0].Name, rest}}
+	default:
+		split.Local += rest
+	}
+	return split
+}
+
+// capacity returns the fraction of its usual traffic that a region's healthy instances can serve.
+func capacity(r view.RegionStatus) float64 {
+	return min(1, float64(r.HealthyPercent)/SpillThresholdPercent)
+}
+
+// admitted returns the fraction of its usual traffic that a region accepts.
+func admitted(r view.RegionStatus, signal Signal) float64 {
+	entry := signal.Regions[r.Name]
+	if entry.Off {
+		return 0
+	}
+	if entry.OffSequence <= r.SignalSequence {
+		return float64(r.AdmitPercent) / 100
+	}
+	// The region was turned off and on, and its control plane has not begun the shift-back. It stays
+	// evacuated, unless the signal has since turned off another region whose traffic it must take.
+	for _, other := range signal.Regions {
+		if other.Off && other.OffSequence > entry.OffSequence {
+			return float64(r.AdmitPercent) / 100
+		}
+	}
+	return 0
+}
