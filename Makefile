@@ -36,6 +36,10 @@ image: ## build the container image IMAGE with DOCKER (docker, podman or buildah
 demo: build ## start a local cluster and demonstrate a rollout under load
 	@scripts/demo.sh
 
+.PHONY: demo-regions
+demo-regions: build ## start three local regions, evacuate one under load and bring it back in steps
+	@scripts/demo-regions.sh
+
 .PHONY: test
 test: ## run the fast tests, which need only Go and no privileges
 	$(GOTEST) ./...

@@ -21,6 +21,15 @@ type partitionedNetwork struct {
 
 func newPartitionedNetwork(t *testing.T) *partitionedNetwork {
 	t.Helper()
+	pid := newNamespace(t)
+	f := &partitionedNetwork{t: t, enter: []string{"nsenter", "-t", pid, "-n"}}
+	f.link(pid)
+	return f
+}
+
+// newNamespace creates a network namespace, and returns the ID of a process that keeps it alive.
+func newNamespace(t *testing.T) (pid string) {
+	t.Helper()
 	if os.Getuid() != 0 {
 		t.Fatal("this test creates a network namespace and must run as root")
 	}
@@ -51,10 +60,7 @@ func newPartitionedNetwork(t *testing.T) *partitionedNetwork {
 	if _, err := out.Read(make([]byte, 8)); err != nil {
 		t.Fatalf("cannot create a network namespace: unshare -n exited: %v", err)
 	}
-	pid := strconv.Itoa(nsProcess.Process.Pid)
-	f := &partitionedNetwork{t: t, enter: []string{"nsenter", "-t", pid, "-n"}}
-	f.link(pid)
-	return f
+	return strconv.Itoa(nsProcess.Process.Pid)
 }
 
 // link creates both links. The first unused interface name determines the subnet.

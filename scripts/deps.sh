@@ -12,7 +12,7 @@ integration=(
 cloud=(ip etcd kube-apiserver kube-controller-manager kubectl helm weed moto_server pgbouncer prometheus prometheus-alertmanager)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
-  all) need=("${integration[@]}" sqlite3 mount ip npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
+  all) need=("${integration[@]}" sqlite3 mount ip nft npm gunicorn django-admin caddy h2spec coredns "${cloud[@]}") ;;
   bench) need=(gcc postgres sqlite3 wrk h2load haproxy caddy traefik dnsperf coredns envoy ip etcd kube-apiserver kube-controller-manager "${containers[@]}") ;;
   *) echo "usage: scripts/deps.sh integration|all|bench" >&2; exit 2 ;;
 esac
@@ -27,7 +27,7 @@ fi
 declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
-  [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
+  [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
   [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16

@@ -133,6 +133,7 @@ func newHandler() http.Handler {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 	})
 	mux.HandleFunc("/pid", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getpid()) })
+	mux.HandleFunc("/label", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getenv("LABEL")) })
 	mux.HandleFunc("/env", func(w http.ResponseWriter, r *http.Request) {
 		for _, kv := range os.Environ() {
 			fmt.Fprintln(w, kv)
