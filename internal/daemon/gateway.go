@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -35,6 +36,8 @@ type gatewayRole struct {
 	routes   *routeclient.Client
 	enroller *enroll.Enroller
 	views    *viewclient.Client
+
+	federation federation.Holder
 
 	viewTask     *task
 	routeTask    *task

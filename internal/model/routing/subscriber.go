@@ -162,11 +162,15 @@ type GatewayState struct {
 }
 
 // GatewayListeners holds the sorted IP:port addresses at which clients can reach gateways.
-type GatewayListeners struct{ Public, Internal []string }
+type GatewayListeners struct {
+	Public, Internal []string
+	// Peer is for the gateways of other regions. Its addresses may have host names.
+	Peer []string
+}
 
 // Equal reports whether l and other have the same addresses.
 func (l GatewayListeners) Equal(other GatewayListeners) bool {
-	return slices.Equal(l.Public, other.Public) && slices.Equal(l.Internal, other.Internal)
+	return slices.Equal(l.Public, other.Public) && slices.Equal(l.Internal, other.Internal) && slices.Equal(l.Peer, other.Peer)
 }
 
 // Saturation reports which limits all of a service's instances have reached at one gateway.
