@@ -20,6 +20,9 @@ type State struct {
 	SignalSequence uint64
 	SignalSources  SignalSources
 	Signal         Signal // the latest that this process has verified
+	// LeaderSignal is, in a gateway, the leader's Signal as last delivered. Package regionsignal decides
+	// whether it replaces Signal, and is the only writer of that field.
+	LeaderSignal Signal
 }
 
 // Peer is another region. Its fields keep their last values while it is unreachable.

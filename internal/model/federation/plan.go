@@ -69,7 +69,10 @@ func admitted(r view.RegionStatus, signal Signal) float64 {
 	if entry.Off {
 		return 0
 	}
-	if entry.OffSequence <= r.SignalSequence {
+	if entry.LimitPercent > 0 {
+		return float64(min(entry.LimitPercent, r.AdmitPercent)) / 100
+	}
+	if signal.Observed || entry.OffSequence <= r.SignalSequence {
 		return float64(r.AdmitPercent) / 100
 	}
 	// The region was turned off and on, and its control plane has not begun the shift-back. It stays

@@ -1,5 +1,7 @@
 package federation
 
+import "maps"
+
 // Signal is the out-of-band statement of which regions are evacuated. It reaches gateways without any
 // control plane. The zero value evacuates nothing.
 type Signal struct {
@@ -7,6 +9,14 @@ type Signal struct {
 	Sequence uint64 `json:"sequence"`
 	// Regions holds the regions that have ever been turned off, by name.
 	Regions map[string]RegionSignal `json:"regions,omitempty"`
+	// Observed is set if one process derived the signal from routing controls, which have no sequence
+	// numbers. Its sequences cannot be compared with those of any other process.
+	Observed bool `json:"observed,omitempty"`
+}
+
+// Equal reports whether two signals have the same sequence and content.
+func (s Signal) Equal(other Signal) bool {
+	return s.Sequence == other.Sequence && s.Observed == other.Observed && maps.Equal(s.Regions, other.Regions)
 }
 
 // RegionSignal is a Signal's entry for one region.
@@ -19,7 +29,32 @@ type RegionSignal struct {
 	Automatic bool   `json:"automatic,omitempty"`
 	Reason    string `json:"reason,omitempty"`
 	Actor     string `json:"actor,omitempty"`
+	// LimitPercent, unless it is zero, caps the traffic of a region that is on. A gateway raises it in
+	// steps after it observes a routing control turn on, in case no control plane saw the evacuation.
+	LimitPercent int `json:"limitPercent,omitempty"`
 }
 
-// SignalSources lists the places from which a region reads the Signal.
-type SignalSources struct{}
+// SignalSources lists the places from which a region reads the Signal: signed documents or routing
+// controls, but not both. It holds no secrets. The zero value reads nothing.
+type SignalSources struct {
+	// Federation identifies the set of regions for which documents must be signed.
+	Federation string `json:"federation,omitempty"`
+	// PublicKeys lists the trusted Ed25519 keys, in base64.
+	PublicKeys []string `json:"publicKeys,omitempty"`
+	// Locations lists copies of the document, as http, https or s3 URLs or absolute paths.
+	Locations []string `json:"locations,omitempty"`
+
+	ARC *ARCSource `json:"arc,omitempty"`
+}
+
+// Enabled reports whether there is anything to read.
+func (s SignalSources) Enabled() bool { return len(s.Locations) > 0 || s.ARC != nil }
+
+// ARCSource is a set of routing controls in Amazon Route 53 Application Recovery Controller.
+type ARCSource struct {
+	Controls  map[string]string `json:"controls"`  // routing control ARNs, by Fairlead region
+	Endpoints map[string]string `json:"endpoints"` // cluster endpoint URLs, by AWS region
+	RoleARN   string            `json:"roleArn,omitempty"`
+	// Automatic is set if a program operates the controls; see [RegionSignal].
+	Automatic bool `json:"automatic,omitempty"`
+}
