@@ -17,6 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 	"github.com/fairlead-platform/fairlead/resolver"
 	"github.com/fairlead-platform/fairlead/resolver/httpresolver"
@@ -131,13 +134,33 @@ func (w *world) configureSignal() {
 	server := &http.Server{Handler: http.FileServer(http.Dir(dir))}
 	go server.Serve(l) // until Close
 	w.t.Cleanup(func() { server.Close() })
-	// SIGNAL
+	first := w.eu
+	w.signalKey = filepath.Join(first.data, "signal.key")
+	first.must("signal", "keygen", w.signalKey, "--regions", "eu,us,ap", "--location", "http://"+hubIP+"/signal", "--write-to", filepath.Join(dir, "signal"))
+	first.must("signal", "publish", w.signalKey)
+	for _, r := range w.regions() {
+		r.must("signal", "configure", w.signalKey+".pub")
+	}
 }
 
 // waitConnected waits until every region has a current view from each of the others.
 func (w *world) waitConnected() {
 	w.t.Helper()
-	// CONNECTED
+	for _, r := range w.regions() {
+		r.waitPeers("connected", "connected")
+	}
+}
+
+// waitPeers waits until the region's peers, sorted by name, are in the given states and export web.
+func (r *region) waitPeers(states ...string) {
+	r.t.Helper()
+	eventually(r.t, fmt.Sprintf("the peers of %s are %v", r.name, states), func() bool {
+		var m pb.ListPeersResponse
+		return protojson.Unmarshal([]byte(r.run("peer", "list", "-o", "json").stdout), &m) == nil &&
+			slices.EqualFunc(m.GetPeers(), states, func(p *pb.PeerInfo, state string) bool {
+				return p.GetState() == state && len(p.GetImportedServices()) > 0 && len(p.GetGateways()) > 0
+			})
+	})
 }
 
 // drop silently discards the packets that the first region of each pair sends to the second.

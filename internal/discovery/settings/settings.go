@@ -44,6 +44,8 @@ type ChangeRequest struct {
 	Service, Author string
 	// Precondition is checked in the commit, so that a deleted service gets no new settings.
 	Precondition store.Check
+
+	unchanged []store.Check // also checked in the commit
 }
 
 // Contract returns a service's health contract, or the default if none is declared.
@@ -92,6 +94,21 @@ func (s *Store) SetPolicy(ctx context.Context, r ChangeRequest, p policy.Policy,
 			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
 	return putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(old *policy.Policy) { *old = p })
+}
+
+// EditPolicy changes a service's policy with edit, and validates the result like [Store.SetPolicy]. It
+// fails if the policy changes meanwhile.
+func (s *Store) EditPolicy(ctx context.Context, r ChangeRequest, edit func(*policy.Policy) error) error {
+	p, version, declared, err := records.Get[policy.Policy](ctx, s.Records, engine.KindPolicy, r.Service)
+	if !declared {
+		p = policy.DefaultPolicy()
+	}
+	risks := len(p.Risks())
+	if err = cmp.Or(err, edit(&p)); err != nil {
+		return err
+	}
+	r.unchanged = []store.Check{{Key: store.Key{Kind: engine.KindPolicy, Name: r.Service}, Version: version}}
+	return s.SetPolicy(ctx, r, p, len(p.Risks()) <= risks)
 }
 
 // AllowCallers adds entries to a service's allowed callers, and returns the complete list.
@@ -161,7 +178,7 @@ func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, s
 			return fmt.Errorf("cannot encode a contract: %w", err)
 		}
 	}
-	tx := records.Tx{Transaction: store.Transaction{Checks: []store.Check{r.Precondition}}}
+	tx := records.Tx{Transaction: store.Transaction{Checks: append([]store.Check{r.Precondition}, r.unchanged...)}}
 	tx.Put(storeKind, r.Service, version, newValue)
 	tx.Writes[0].Unconditional = corrupt
 	if source, err := ownership.Owner(ctx, st, r.Service); err != nil {
