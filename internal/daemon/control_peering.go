@@ -1,0 +1,45 @@
+package daemon
+
+import (
+	"context"
+	"net"
+
+	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
+)
+
+// wirePeering creates the component that connects this region to its peers.
+func (c *controlRole) wirePeering(views *viewwatch.Watch) {
+	c.peering = peering.New(peering.Config{
+		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Credential: c.keys, Revoked: c.revoked, State: &c.federation, Views: views,
+		HealthyPercent: func(service string) int { return c.discovery.HealthyPercent(service) },
+		Gateways:       func() []string { return c.deploy.State().GatewayListeners().Peer },
+		Audit:          c.audit, Log: c.p.log.With("component", "peering"),
+	})
+	c.p.ops.Registry().MustRegister(c.peering.Collector())
+}
+
+// splitAPIPort divides the API's connections between the cluster's internal gRPC streams and the operator
+// API. If the cluster has a region, it also serves the connections of peers until the replica closes.
+func (c *controlRole) splitAPIPort(ctx context.Context, ln net.Listener) (roles, others net.Listener) {
+	splitter := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}
+	ln, local := c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{})
+	if c.opts.Region == "" {
+		return splitter.Split(ln, local)
+	}
+	server := peering.NewServer(c.peering)
+	roles, others, peers := splitter.SplitWithName(ln, local, peering.ServerName, server.TLS)
+	serving := startTask(ctx, func(context.Context) error { return serveError("peers", server.Serve(peers)) })
+	announcing := startTask(ctx, func(ctx context.Context) error {
+		c.peering.Announce(ctx)
+		return nil
+	})
+	c.closers = append(c.closers, announcing.stop, func() error {
+		server.Stop()
+		return serving.stop()
+	})
+	return roles, others
+}
