@@ -96,6 +96,10 @@ type commands struct {
 	Prestop   prestopCmd   `cmd:"" minor:"" group:"Manage" help:"Withdraw this pod or task, and wait until clients have acknowledged that."`
 	Version   versionCmd   `cmd:"" minor:"" group:"Manage" help:"Print the version."`
 
+	Peer     peerCmd     `cmd:"" group:"Regions" help:"Connect this region to other regions."`
+	Export   exportCmd   `cmd:"" group:"Regions" help:"Let other regions call a service, or list exports."`
+	Unexport unexportCmd `cmd:"" minor:"" group:"Regions" help:"Withdraw a service from other regions."`
+
 	Login    loginCmd    `cmd:"" group:"Access" help:"Log in to a cluster with OIDC or a token."`
 	Logout   logoutCmd   `cmd:"" minor:"" group:"Access" help:"Log out of the current context."`
 	Contexts contextCmd  `cmd:"" name:"context" group:"Access" help:"List and select the clusters that you have logged in to."`

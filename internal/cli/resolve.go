@@ -14,9 +14,10 @@ import (
 )
 
 type resolveCmd struct {
-	Name  string        `arg:"" noun:"service" help:"Name of the service."`
-	Agent string        `name:"agent" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
-	Wait  time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
+	Name   string        `arg:"" noun:"service" help:"Name of the service."`
+	Agent  string        `name:"agent" xor:"source" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
+	Region string        `name:"region" xor:"source" placeholder:"REGION" help:"Show the last endpoints received from this peer region, and their age."`
+	Wait   time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
 }
 
 func (cmd *resolveCmd) Run(c *invocation) error {
@@ -29,6 +30,9 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if cmd.Region != "" {
+		return c.resolveInPeer(cl, cmd.Name, cmd.Region)
+	}
 	req := &fairleadv1.ResolveRequest{Service: cmd.Name}
 	if cmd.Wait > 0 {
 		req.Wait = durationpb.New(cmd.Wait)
@@ -95,6 +99,10 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 	switch {
 	case m.GetSource() == "published":
 		return "published " + age + " ago"
+	case m.GetSource() == "peer" && m.GetConnected():
+		return fmt.Sprintf("read-only copy; region %s last seen %s ago", m.GetRegion(), age)
+	case m.GetSource() == "peer":
+		return fmt.Sprintf("read-only copy; region %s unreachable for %s", m.GetRegion(), age)
 	case m.GetConnected():
 		return fmt.Sprintf("from %s; control plane last seen %s ago", m.GetSource(), age)
 	}

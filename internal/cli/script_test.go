@@ -205,7 +205,7 @@ func (p *fakeServer) start() error {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.api.Load().(http.Handler).ServeHTTP(w, r)
 	})
-	p.server, p.serveErr = &http.Server{Handler: p.trackStreams(rpcauth.LocalMiddleware("ann", handler))}, make(chan error, 1)
+	p.server, p.serveErr = &http.Server{Handler: p.trackStreams(rpcauth.LocalMiddleware(identity.DefaultTrustDomain, "ann", handler))}, make(chan error, 1)
 	go func(s *http.Server, served chan error) { served <- s.Serve(l) }(p.server, p.serveErr)
 	return nil
 }

@@ -40,6 +40,7 @@ var rpcAccess = []struct {
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks
+		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService
 		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
@@ -69,7 +70,8 @@ var rpcAccess = []struct {
 	{methods: "ReportMerged", control: "relay"},
 	{methods: "Resolve", control: "operator agent caller service"},
 	{methods: "Register RenewLease Deregister", control: "operator caller service"},
-	{methods: "Pick Report GetAgent"}, // only on the agent's local listeners
+	{methods: "RedeemPeerToken WatchPeer"}, // only for the control planes of other regions
+	{methods: "Pick Report GetAgent"},      // only on the agent's local listeners
 }
 
 // deployWeb runs the service web on host h1.

@@ -24,19 +24,19 @@ var userAccess = []struct {
 		WatchDeployment GetService GetStatus ListRevisions ExplainService ListEvents StreamLogs Resolve
 		GetJob GetRun ListRuns StreamRunLogs GetSecret GetQueue
 		ListInstances ExplainInstance ListTransitions GetContract ListFlaps TestContract GetPolicy
-		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts`},
+		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
-		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures GetInfo
+		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures ListExports GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
-		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
+		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
-		SetDisruptionBudget AllowCallers`},
+		SetDisruptionBudget AllowCallers SetExport DeleteExport`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
@@ -45,6 +45,7 @@ var userAccess = []struct {
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
+		CreatePeerToken AddPeer RemovePeer
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
 		SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup`},

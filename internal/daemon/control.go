@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
@@ -73,6 +74,7 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	peering     *peering.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API
@@ -253,12 +255,16 @@ func (c *controlRole) onLeadershipChange(isLeader bool) {
 	}
 }
 
-func (c *controlRole) openCA(ctx context.Context) (err error) {
+func (c *controlRole) openCA(ctx context.Context) error {
 	dir := cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA))
+	trustDomain, err := region.TrustDomain(ctx, c.store, c.opts.Region)
+	if err != nil {
+		return err
+	}
 	if c.hasSharedStore() {
-		c.ca, err = sharedca.Open(ctx, c.store, dir, c.opts.ReplaceCA)
+		c.ca, err = sharedca.Open(ctx, c.store, dir, trustDomain, c.opts.ReplaceCA)
 	} else {
-		c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
+		c.ca, err = identity.OpenCA(dir, identity.CAOptions{TrustDomain: trustDomain})
 	}
 	return err
 }

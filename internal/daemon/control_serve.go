@@ -17,11 +17,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
-	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 	"github.com/fairlead-platform/fairlead/internal/server/acmestore"
@@ -57,8 +55,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	}
 	// A replica that has resigned still serves requests, so this task stops only when it closes.
 	c.closers = append(c.closers, startTask(ctx, c.api.Users.Authenticator.Run).stop)
-	// One TLS port carries both the cluster's internal gRPC streams and the operator API.
-	roles, others := tlssplit.Splitter{Match: identity.MayUseInternalGRPC, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
+	roles, others := c.splitAPIPort(ctx, ln)
 	auditor := api.Auditor{Recorder: c.audit}
 	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked, OnDenied: auditor.OnRejected}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
@@ -81,7 +78,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.tlsServer.ConnState = c.keys.HTTPConnState()
 	c.startRotation(ctx)
-	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(c.ca.TrustDomain(), operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
 	c.auditTask = startTask(ctx, c.audit.Run)
 	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
 	// Start the election last, so that everything is ready when hosts and gateways connect.

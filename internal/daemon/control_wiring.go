@@ -110,6 +110,7 @@ func (c *controlRole) wireComponents() {
 		Peer:         peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.elector.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
+	c.wirePeering(watch)
 	c.sinks = sinks.New(sinks.Config{
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Feed: sink.NewFeed(watch), Acks: tracker,
 		NewDestination: newSinkDestination, Log: c.p.log.With("component", "sinks"),
@@ -159,7 +160,7 @@ func (c *controlRole) wireComponents() {
 		RoutingStatus: c.deploy.RoutingStatuses, Log: c.p.log,
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
-	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
+	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Peering: c.peering, Rotation: c.rotation}
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -174,6 +175,7 @@ func (c *controlRole) wireComponents() {
 		Alerts:   c.alerts,
 		Sources:  c.sources,
 		Sinks:    c.sinks,
+		Peering:  c.peering,
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Rotation: c.rotation,
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
@@ -279,6 +281,8 @@ func (c *controlRole) runDiscovery(ctx context.Context, term *leader.Term) {
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	recording.Go(func() { recorder.Run(ctx, known) })
+	waitForPeering := c.peering.Start(ctx, term)
+	defer waitForPeering()
 	waitForSinks := c.sinks.Start(ctx, term)
 	defer waitForSinks()
 	c.discovery.Run(ctx, term, c.deploy.State())

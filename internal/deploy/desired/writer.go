@@ -93,6 +93,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	reason := alert.Reason("ChangeRequested")
 	if c.newState.Deleted {
 		reason = "DeleteRequested"
+		c.Add(ownership.DeleteExport(name))
 	}
 	addEvent(&c.Tx, event.Event{
 		Service: name, At: c.newState.At, Generation: c.newState.Generation,

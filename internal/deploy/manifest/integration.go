@@ -16,7 +16,7 @@ import (
 )
 
 // Integration is a document that connects Fairlead to another system, or sets a service's disruption
-// budget. Its spec has the fields of an API message.
+// budget or export. Its spec has the fields of an API message.
 type Integration struct {
 	Kind, Name string
 	Spec       proto.Message
@@ -35,6 +35,7 @@ var integrationKinds = []integrationKind{
 	{"AlertReceiver", (*fairleadv1.AlertReceiverSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
 	{"DisruptionBudget", (*fairleadv1.DisruptionBudget)(nil)},
+	{"Export", (*fairleadv1.ExportSpec)(nil)},
 }
 
 // integrationIndex returns the position of kind in integrationKinds, or -1.

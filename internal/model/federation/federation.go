@@ -4,6 +4,7 @@ package federation
 
 import (
 	"sync"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -30,13 +31,27 @@ type Peer struct {
 	TrustDomain string
 	Bundle      []byte   // the peer's CA certificates, as PEM
 	Gateways    []string // the listeners of the peer's gateways for other regions, as sorted host:port
+	Revoked     []string // the peer's revoked gateway and control identities, as sorted ROLE/NAME
 	// Connected is set while the peer's updates arrive. It must not affect routing.
 	Connected bool
+	// UpdatedAt is the time of the last update from the peer, or zero. Heartbeats do not change the State,
+	// so use [Peer.Age].
+	UpdatedAt time.Time
+	// Declarations is the configuration that the peer shares for comparison. It is nil if none was received.
+	Declarations map[string]string
 	// AdmitPercent and SignalSequence are as the peer reports them for itself; see [view.RegionStatus].
 	AdmitPercent   int
 	SignalSequence uint64
 	// Services holds the services that the peer exports to this region, by name.
 	Services map[string]PeerService
+}
+
+// Age returns for how long the peer's state may have been out of date. It is meaningless if UpdatedAt is zero.
+func (p Peer) Age(now time.Time) time.Duration {
+	if p.Connected {
+		return 0
+	}
+	return max(now.Sub(p.UpdatedAt), 0)
 }
 
 // PeerService is a service that a peer exports.

@@ -33,7 +33,9 @@ const (
 
 // CAOptions configures [OpenCA]. All fields are optional.
 type CAOptions struct {
-	TrustDomain string           // defaults to DefaultTrustDomain
+	// TrustDomain applies to a new CA, and to a CA certificate that names no trust domain. It defaults to
+	// DefaultTrustDomain.
+	TrustDomain string
 	Lifetime    time.Duration    // validity of issued certificates; default DefaultLifetime
 	Now         func() time.Time // defaults to time.Now
 	// Shared allows concurrent use of the directory by other processes that also set Shared. This is
@@ -179,15 +181,21 @@ func (ca *CA) parseCert(path string, content []byte) error {
 		return fmt.Errorf("CA certificate %s is corrupt (%w): restore it from a backup, or remove it to have it recreated from the key", path, err)
 	}
 	ca.cert = certs[0]
-	return ca.checkTrustDomain()
+	return ca.adoptTrustDomain()
 }
 
-// checkTrustDomain accepts a certificate that names no trust domain, because Helm cannot add one.
-func (ca *CA) checkTrustDomain() error {
-	if len(ca.cert.URIs) == 0 || len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
+// adoptTrustDomain accepts a certificate that names no trust domain, because Helm cannot add one.
+func (ca *CA) adoptTrustDomain() error {
+	uris := ca.cert.URIs
+	if len(uris) == 0 {
 		return nil
 	}
-	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", ca.cert.URIs, ca.opt.TrustDomain)
+	id := ID{TrustDomain: uris[0].Host, Role: Control, Name: "ca"}
+	if len(uris) > 1 || uris[0].Scheme != "spiffe" || id.validate() != nil {
+		return fmt.Errorf("the CA belongs to %v, which is not one SPIFFE trust domain", uris)
+	}
+	ca.opt.TrustDomain = id.TrustDomain
+	return nil
 }
 
 func (ca *CA) selfSign(key credential.Key, name string) (*x509.Certificate, error) {

@@ -123,8 +123,8 @@ func TestOpenCA_ReusesExistingCA(t *testing.T) {
 	if years := time.Until(first.cert.NotAfter).Hours() / 24 / 365; years < 9.99 || years > 10.01 {
 		t.Errorf("CA lifetime = %.2f years, want 10", years)
 	}
-	if _, err := openClose(t, dir, CAOptions{TrustDomain: "other"}); err == nil || !strings.Contains(err.Error(), `not to trust domain "other"`) {
-		t.Errorf("opened for another trust domain: %v", err)
+	if got := must[*CA](t)(openClose(t, dir, CAOptions{TrustDomain: "other"})).TrustDomain(); got != first.TrustDomain() {
+		t.Errorf("the trust domain of an existing CA changed to %q", got)
 	}
 }
 

@@ -12,8 +12,13 @@ import (
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 )
 
-// DefaultTrustDomain is used if no trust domain is configured.
+// DefaultTrustDomain is the trust domain of a cluster that has no region.
 const DefaultTrustDomain = "fairlead"
+
+// RegionTrustDomain returns the trust domain for a new cluster in a region, which may be empty.
+func RegionTrustDomain(region string) string {
+	return strings.TrimPrefix(region+"."+DefaultTrustDomain, ".")
+}
 
 // Role is the kind of a peer, and the first path segment of its SPIFFE ID.
 type Role string

@@ -65,8 +65,8 @@ func (p Peer) String() string {
 
 // LocalOperator returns the peer for a Unix socket, on which every client is an operator. The name
 // appears in audit records.
-func LocalOperator(name string) Peer {
-	return Peer{ID: ID{TrustDomain: DefaultTrustDomain, Role: Operator, Name: name}, Local: true, Address: "local"}
+func LocalOperator(trustDomain, name string) Peer {
+	return Peer{ID: ID{TrustDomain: trustDomain, Role: Operator, Name: name}, Local: true, Address: "local"}
 }
 
 // PeerOf returns the peer of a connection, which one of this package's TLS configurations must have

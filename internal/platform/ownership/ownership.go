@@ -17,6 +17,10 @@ import (
 // Kind is the document kind under which a [Record] is stored, keyed by service name.
 const Kind = "owner"
 
+// KindExport is the document kind of a service's export to other regions, keyed by service name. An
+// export must not pass to another service with the same name; see [DeleteExport] and [Claim].
+const KindExport = "export"
+
 // Sources of a service's instances: deployed on Fairlead hosts, registered under a renewable lease,
 // or listed statically. Each service name belongs to at most one source.
 const (
@@ -63,6 +67,13 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",
 			"%s %w as a %s service", service, ErrTaken, DescribeSource(r.Source))
 	}
+	// A registered service keeps its export while it has no instances, although its name is released.
+	if !found && source != Lease {
+		if _, err := st.Get(ctx, DeleteExport(service).Key); !errors.Is(err, store.ErrNotFound) {
+			return store.Write{}, cmp.Or(err, error(errcode.New(errcode.Invalid, "choose another name, or first run: fairlead unexport "+service,
+				"%s %w as a registered service that is exported to other regions", service, ErrTaken)))
+		}
+	}
 	body, err := json.Marshal(Record{Service: service, Source: source})
 	return store.Write{Key: ownerKey(service), Expect: version, Body: body}, err
 }
@@ -71,6 +82,12 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 // together with a version-checked deletion of the service's last record.
 func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
+}
+
+// DeleteExport returns an unconditional store write that ends a service's export, if it has one. Commit
+// it together with the deletion of the service.
+func DeleteExport(service string) store.Write {
+	return store.Write{Key: store.Key{Kind: KindExport, Name: service}, Unconditional: true, Delete: true}
 }
 
 // RegisteredSettingsKey names an empty record that exists if a service was configured while its

@@ -32,14 +32,37 @@ type Splitter struct {
 // Split accepts connections on ln and completes their TLS handshakes. It delivers each *tls.Conn to
 // matched if sp.Match returns true, and otherwise to others. It closes ln when both are closed.
 func (sp Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
+	d := sp.newDispatcher(ln, cfg)
+	d.running.Go(d.acceptLoop)
+	return d.matched, d.others
+}
+
+// SplitWithName is like Split, but clients that request serverName complete their handshake with
+// namedCfg, and are delivered only to named. It closes ln when all three listeners are closed.
+func (sp Splitter) SplitWithName(ln net.Listener, cfg *tls.Config, serverName string, namedCfg *tls.Config) (matched, others, named net.Listener) {
+	d := sp.newDispatcher(ln, cfg)
+	d.named, d.open = newSubListener(d), 3
+	unnamed := d.cfg.GetConfigForClient
+	d.cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		selected, err := unnamed(hello)
+		if x, ok := hello.Conn.(*handshakeConn); ok && hello.ServerName == serverName {
+			x.named = true
+			return namedCfg, nil
+		}
+		return selected, err
+	}
+	d.running.Go(d.acceptLoop)
+	return d.matched, d.others, d.named
+}
+
+func (sp Splitter) newDispatcher(ln net.Listener, cfg *tls.Config) *dispatcher {
 	sp.Log = cmp.Or(sp.Log, slog.Default())
 	sp.HandshakeTimeout = cmp.Or(sp.HandshakeTimeout, 10*time.Second)
 	sp.MaxHandshakes = cmp.Or(sp.MaxHandshakes, 512)
 	s := &dispatcher{Splitter: sp, ln: ln, cfg: withHelloTracking(cfg), permits: make(chan struct{}, sp.MaxHandshakes), open: 2, acceptDone: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.matched, s.others = newSubListener(s), newSubListener(s)
-	s.running.Go(s.acceptLoop)
-	return s.matched, s.others
+	return s
 }
 
 // dispatcher runs the accept loop for one call to Splitter.Split. It sends a connection to the
@@ -49,9 +72,10 @@ type dispatcher struct {
 	ln              net.Listener
 	cfg             *tls.Config
 	matched, others *subListener
+	named           *subListener  // nil unless SplitWithName was used
 	permits         chan struct{} // semaphore that enforces MaxHandshakes
 
-	ctx     context.Context // canceled when both sublisteners are closed
+	ctx     context.Context // canceled when all sublisteners are closed
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
@@ -150,6 +174,7 @@ type handshakeConn struct {
 	acceptedAt time.Time
 	gotHello   atomic.Bool // a complete ClientHello was received
 	evicted    atomic.Bool // closed by evictIdle
+	named      bool        // the handshake used the configuration for the named listener
 }
 
 // withHelloTracking returns a copy of cfg that sets handshakeConn.gotHello on each ClientHello.
@@ -194,7 +219,9 @@ func (d *dispatcher) handshake(raw *handshakeConn) {
 		return
 	}
 	to := d.others
-	if d.Match(conn.ConnectionState(), d.now()) {
+	if raw.named {
+		to = d.named
+	} else if d.Match(conn.ConnectionState(), d.now()) {
 		to = d.matched
 	}
 	to.deliver(conn)
@@ -234,7 +261,7 @@ func (d *dispatcher) handshakeFailed(raw *handshakeConn, err error) {
 // alertLinger is how long a client has to read the alert that ended its handshake.
 const alertLinger = 250 * time.Millisecond
 
-// subListenerClosed records that one of the two listeners returned by Split was closed. Once both are, it
+// subListenerClosed records that one of the listeners returned by Split was closed. Once all are, it
 // closes the underlying listener and waits for all goroutines.
 func (d *dispatcher) subListenerClosed() error {
 	d.mu.Lock()
@@ -253,7 +280,7 @@ func (d *dispatcher) subListenerClosed() error {
 	return err
 }
 
-// subListener is one of the two listeners that Splitter.Split returns.
+// subListener is one of the listeners that Splitter.Split returns.
 type subListener struct {
 	parent *dispatcher
 	conns  chan *tls.Conn

@@ -51,6 +51,7 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
+	"AddPeerRequest.token":           singleLine(maxCSRBytes),
 	"security_token":                 singleLine(maxCSRBytes),
 	"RenewAssignmentsRequest.tokens": singleLine(maxTextBytes),
 	"assignment_token":               singleLine(maxTextBytes),

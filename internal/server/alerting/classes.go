@@ -48,6 +48,8 @@ var classes = map[alert.Reason]class{
 	"RemovalUnconfirmed":    {Warning, 2 * time.Minute, "", "source-failing"},
 	"SourceFailing":         {Warning, time.Minute, "source", "source-failing"},
 	"SourceProblem":         {Warning, 5 * time.Minute, "source subject", "source-failing"},
+	"PeerDisconnected":      {Warning, time.Minute, "peer", "peer-region-disconnected"},
+	"PeerRejected":          {Warning, 0, "peer", "peer-region-disconnected"},
 	"SinkOutOfSync":         {Warning, time.Minute, "sink", "sink-out-of-sync"},
 	"PlacementBlocked":      {Warning, 2 * time.Minute, "", "not-enough-capacity"},
 	"ScalingLimited":        {Warning, 5 * time.Minute, "revision", "not-enough-capacity"},

@@ -92,7 +92,7 @@ func TestRenew_RequiresCertificateIdentity(t *testing.T) {
 		if err := k.Install(resp.CertificatePem, resp.BundlePem); err != nil {
 			t.Error(err)
 		}
-		for name, ctx := range map[string]context.Context{"unknown": w.ctx, "a local operator": identity.ContextWithPeer(w.ctx, identity.LocalOperator("ann"))} {
+		for name, ctx := range map[string]context.Context{"unknown": w.ctx, "a local operator": identity.ContextWithPeer(w.ctx, identity.LocalOperator(identity.DefaultTrustDomain, "ann"))} {
 			if _, err := w.api.identity.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Unauthenticated) {
 				t.Errorf("%s got %v", name, err)
 			}

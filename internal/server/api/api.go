@@ -45,6 +45,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -102,6 +103,8 @@ type Config struct {
 	AuditLog *auditlog.Log
 	// Rotation rotates CA. If it is nil, CAAPIService is not served.
 	Rotation *carotation.Manager
+	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
+	Peering *peering.Manager
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -214,6 +217,7 @@ type API struct {
 	exposures *exposureAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
+	peering   *peering.Manager
 	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
@@ -269,6 +273,7 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.peering = c.Peering
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
@@ -332,6 +337,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.peering != nil {
+		mux.Handle(fairleadv1connect.NewPeeringAPIServiceHandler(peeringAPI{a.peering}, opts...))
+	}
 	if a.rotation != nil {
 		mux.Handle(fairleadv1connect.NewCAAPIServiceHandler(caAPI{a.rotation}, opts...))
 	}

@@ -91,7 +91,7 @@ func newFixture(t *testing.T, st store.Store) *fixture {
 		Discovery:       &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
 	}
 	w.configure(func(*Config) {})
-	srv := httptest.NewServer(rpcauth.LocalMiddleware("ann", w))
+	srv := httptest.NewServer(rpcauth.LocalMiddleware(identity.DefaultTrustDomain, "ann", w))
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	t.Cleanup(func() {
 		cancel()

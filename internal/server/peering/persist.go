@@ -36,8 +36,8 @@ const (
 
 // stateRecord is the stored form of a replica, except for its views.
 type stateRecord struct {
-	Summary      []byte              `json:"summary"`      // a PeerSummary
-	Declarations []byte              `json:"declarations"` // a PeerDeclarationSet; null if none was received
+	Summary      []byte              `json:"summary"`          // a PeerSummary
+	Declarations []byte              `json:"declarations"`     // a PeerDeclarationSet; null if none was received
 	Health       map[string]int      `json:"health,omitempty"` // by service
 	Epochs       fence.HighestEpochs `json:"epochs,omitempty"`
 	UpdatedAt    time.Time           `json:"updatedAt,omitzero"`
@@ -66,7 +66,9 @@ func (r replica) record() stateRecord {
 
 // encodeView omits the endpoints of a view that is too large for the store. Failover does not need them.
 func encodeView(v *view.Service) viewRecord {
-	encode := func(v *view.Service) []byte { return marshal(wire.ChangeProto(viewdiff.NewChange(nil, v), view.Epoch{})) }
+	encode := func(v *view.Service) []byte {
+		return marshal(wire.ChangeProto(viewdiff.NewChange(nil, v), view.Epoch{}))
+	}
 	content := encode(v)
 	if len(content) > maxEncodedViewBytes {
 		content = encode(&view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch})

@@ -10,13 +10,31 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 var regionKey = store.Key{Kind: "leader", Name: "region"}
 
 type regionRecord struct {
 	Name string `json:"name"`
+	// TrustDomain applies unless the CA's certificate names one. Empty means the default.
+	TrustDomain string `json:"trustDomain,omitempty"`
+}
+
+func newRecord(name string) regionRecord { return regionRecord{name, identity.RegionTrustDomain(name)} }
+
+// TrustDomain returns the trust domain that the cluster has, or will have after [Ensure]. It stores nothing.
+func TrustDomain(ctx context.Context, s store.Store, requestedName string) (string, error) {
+	r, _, found, err := records.Get[regionRecord](ctx, s, regionKey.Kind, regionKey.Name)
+	if err != nil {
+		return "", fmt.Errorf("cannot determine the cluster's region: %w", err)
+	}
+	if !found {
+		r = newRecord(requestedName)
+	}
+	return r.TrustDomain, nil
 }
 
 // Ensure returns the cluster's region. A new cluster stores requestedName as its region. In an
@@ -24,7 +42,7 @@ type regionRecord struct {
 func Ensure(ctx context.Context, s store.Store, requestedName string) (string, error) {
 	doc, err := s.Get(ctx, regionKey)
 	if errors.Is(err, store.ErrNotFound) {
-		doc.Body, _ = json.Marshal(regionRecord{requestedName}) // cannot fail
+		doc.Body, _ = json.Marshal(newRecord(requestedName)) // cannot fail
 		_, err = s.Apply(ctx, store.Transaction{ID: rand.Text(), Writes: []store.Write{{Key: regionKey, Body: doc.Body}}})
 		if conflict := store.AsConflict(err); conflict != nil { // another replica was first
 			doc, err = conflict.Current, nil

@@ -140,6 +140,15 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 
+	fairleadv1connect.PeeringAPIServiceCreatePeerTokenProcedure:    false,
+	fairleadv1connect.PeeringAPIServiceAddPeerProcedure:            true,
+	fairleadv1connect.PeeringAPIServiceListPeersProcedure:          false,
+	fairleadv1connect.PeeringAPIServiceRemovePeerProcedure:         false,
+	fairleadv1connect.PeeringAPIServiceSetExportProcedure:          false,
+	fairleadv1connect.PeeringAPIServiceDeleteExportProcedure:       false,
+	fairleadv1connect.PeeringAPIServiceListExportsProcedure:        false,
+	fairleadv1connect.PeeringAPIServiceResolvePeerServiceProcedure: false,
+
 	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
 	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
 	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,

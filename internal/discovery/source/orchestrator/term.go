@@ -161,6 +161,7 @@ func (t *term) planClaims() (tx records.Tx) {
 				planned[service] = true
 				tx.Put(kindClaim, service, t.claims[service].version, claim{Service: service, Sources: []string{name}})
 				tx.Put(ownership.Kind, service, 0, ownership.Record{Service: service, Source: ownership.Orchestrator})
+				tx.Add(ownership.DeleteExport(service)) // a registered service may have left one
 			}
 		}
 	}
@@ -169,7 +170,7 @@ func (t *term) planClaims() (tx records.Tx) {
 		unknown := func(name string) bool { w := t.watchers[name]; return w != nil && !w.synced }
 		if !c.value.Declared && !used[service] && !planned[service] && !slices.ContainsFunc(c.value.Sources, unknown) && hasRoom() {
 			tx.Delete(kindClaim, service, c.version)
-			tx.Add(ownership.Release(service))
+			tx.Add(ownership.Release(service), ownership.DeleteExport(service))
 		}
 	}
 	return tx

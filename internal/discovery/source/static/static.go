@@ -155,7 +155,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		tx.Add(claim)
 	case found:
 		tx.Delete(Kind, name, version)
-		tx.Add(ownership.Release(name))
+		tx.Add(ownership.Release(name), ownership.DeleteExport(name))
 	default:
 		return next, errcode.New(errcode.NotFound, listHint, "static service %s does not exist", name)
 	}

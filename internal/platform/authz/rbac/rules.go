@@ -159,6 +159,15 @@ var rules = map[string]Rule{
 	"AuditAPIService/ListAuditRecords": {Permission: ReadAudit, Scope: FilteredScope, Field: "service"},
 	"AuditAPIService/VerifyAuditLog":   readCluster(ReadAudit),
 
+	"PeeringAPIService/CreatePeerToken":    writeCluster(ManageIdentities),
+	"PeeringAPIService/AddPeer":            writeCluster(ManageIdentities),
+	"PeeringAPIService/RemovePeer":         writeCluster(ManageIdentities),
+	"PeeringAPIService/ListPeers":          readCluster(ReadCluster),
+	"PeeringAPIService/SetExport":          write(DeployServices, "service"),
+	"PeeringAPIService/DeleteExport":       write(DeployServices, "service"),
+	"PeeringAPIService/ListExports":        list(ReadServices),
+	"PeeringAPIService/ResolvePeerService": read(ReadServices, "service"),
+
 	"SinkAPIService/SetSink":    writeCluster(ConfigureCluster),
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),

@@ -183,7 +183,7 @@ func TestAuthorize_DeniesMalformedPaths(t *testing.T) {
 
 func TestAuthorize_LocalOperatorOnlyOnLocalSocket(t *testing.T) {
 	const api, join = "/fairlead.v1.ServiceAPIService/Deploy", "/" + procJoin
-	local, remote := identity.LocalOperator("root"), peerFor(Subject(identity.Operator))
+	local, remote := identity.LocalOperator(identity.DefaultTrustDomain, "root"), peerFor(Subject(identity.Operator))
 	if err := Authorize(SocketLocal, api, local); err != nil {
 		t.Error(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"time"
@@ -36,10 +37,10 @@ type Guard struct {
 }
 
 // LocalMiddleware authorizes Unix socket requests, treating every client as the named operator.
-func LocalMiddleware(name string, next http.Handler) http.Handler {
+func LocalMiddleware(trustDomain, name string, next http.Handler) http.Handler {
 	guard := Guard{Socket: SocketLocal}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		guard.authorizeAndServe(w, r, identity.LocalOperator(name), next)
+		guard.authorizeAndServe(w, r, identity.LocalOperator(trustDomain, name), next)
 	})
 }
 
@@ -98,9 +99,12 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 		} else if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
+			trustDomain := p.ID.TrustDomain
 			p, guard.Revoked = identity.Peer{Attestation: identity.ParseAttestation(r.Header[attestationHeader])}, nil
 			p.Serial = r.Header.Get(serialHeader)
-			p.ID, err = identity.ParseID(principal)
+			if p.ID, err = identity.ParseID(principal); err == nil && p.ID.TrustDomain != trustDomain {
+				err = fmt.Errorf("%s is not in trust domain %q", p.ID, trustDomain)
+			}
 		}
 		if err != nil {
 			WriteError(w, r, g.denied(identity.Peer{Address: address}, r.URL.Path, errcode.Wrap(errcode.Unauthenticated, "", err)))

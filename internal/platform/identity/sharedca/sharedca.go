@@ -26,8 +26,9 @@ type caRecord struct {
 }
 
 // Open opens the CA in dir and verifies that the store records the same CA. If the store records
-// none, or replace is set, the CA in dir is created if missing and becomes the recorded one.
-func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identity.CA, error) {
+// none, or replace is set, the CA in dir is created if missing and becomes the recorded one. For
+// trustDomain, see [identity.CAOptions].
+func Open(ctx context.Context, s store.Store, dir, trustDomain string, replace bool) (*identity.CA, error) {
 	var recorded caRecord
 	doc, err := s.Get(ctx, recordKey)
 	if err == nil {
@@ -44,7 +45,7 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 	if bound && !exists {
 		return nil, recorded.caMismatchError(dir + " contains no CA")
 	}
-	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true})
+	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true, TrustDomain: trustDomain})
 	if err != nil || a.Origin() == recorded.Fingerprint {
 		return a, err
 	}

@@ -23,7 +23,7 @@ func TestOpen_BindsStoreToOneAuthority(t *testing.T) {
 		{second, true, nil},
 		{first, false, errcode.Invalid},
 	} {
-		a, err := Open(t.Context(), s, step.dir, step.replace)
+		a, err := Open(t.Context(), s, step.dir, "", step.replace)
 		if err == nil {
 			err = a.Close()
 		}
