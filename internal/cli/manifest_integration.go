@@ -28,6 +28,8 @@ func (inv *invocation) setIntegration(cl *client, x manifest.Integration, dryRun
 		result, err = resultOf(inv, cl.bindings.SetBinding, &fairleadv1.SetBindingRequest{Name: x.Name, Spec: spec, DryRun: dryRun})
 	case *fairleadv1.DisruptionBudget:
 		result, err = resultOf(inv, cl.SetDisruptionBudget, &fairleadv1.SetDisruptionBudgetRequest{Service: x.Name, Budget: spec, DryRun: dryRun})
+	case *fairleadv1.FailoverPolicy:
+		result, err = resultOf(inv, cl.SetFailover, &fairleadv1.SetFailoverRequest{Service: x.Name, Failover: spec, DryRun: dryRun})
 	}
 	if err != nil {
 		return "", fmt.Errorf("%s %s: %w", x.Kind, x.Name, err)
@@ -86,7 +88,7 @@ func (inv *invocation) checkSourcesExist(cl *client, names []string, inFile map[
 // applyIntegrations stores either the integrations that need their service to exist, or the others.
 func (set manifestSet) applyIntegrations(c *invocation, cl *client, afterServices bool) (written bool, _ error) {
 	for _, x := range set.integrations {
-		if _, needsService := x.Spec.(*fairleadv1.DisruptionBudget); needsService != afterServices {
+		if needsService := x.Kind == "DisruptionBudget" || x.Kind == "FailoverPolicy"; needsService != afterServices {
 			continue
 		}
 		result, err := c.setIntegration(cl, x, false, set.force)

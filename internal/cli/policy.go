@@ -19,10 +19,11 @@ import (
 )
 
 type policyCmd struct {
-	Get     policyGetCmd     `cmd:"" help:"Show a service's current policy."`
-	Set     policySetCmd     `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
-	Allow   policyAllowCmd   `cmd:"" help:"Add allowed callers to a service's policy."`
-	Default policyDefaultCmd `cmd:"" help:"Show or set who may resolve services that list no callers."`
+	Get      policyGetCmd      `cmd:"" help:"Show a service's current policy."`
+	Set      policySetCmd      `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
+	Allow    policyAllowCmd    `cmd:"" help:"Add allowed callers to a service's policy."`
+	Failover policyFailoverCmd `cmd:"" help:"Set the regions that serve a service when this one cannot."`
+	Default  policyDefaultCmd  `cmd:"" help:"Show or set who may resolve services that list no callers."`
 }
 
 type policyGetCmd struct {
@@ -70,6 +71,9 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 	if authz.Restricts(m.GetAllowedCallers()) {
 		fmt.Fprintf(c.env.Stderr, "note: gateways serve a service with allowedCallers only if it is exposed, "+
 			"and then to all their clients; run `fairlead explain %s`\n", cmd.Name)
+	}
+	for _, line := range resp.Msg.GetRegions() {
+		fmt.Fprintln(c.env.Stderr, "note:", line.GetMessage())
 	}
 	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
 }

@@ -64,6 +64,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 			p.line("share     %d%% to %s", s.GetPercent(), strings.Join(s.GetRevisions(), ", "))
 		}
 	}
+	p.printRegionShares(m)
 	for _, t := range m.GetTags() {
 		p.line("tag       %s is %s", t.GetName(), strings.Join(t.GetRevisions(), ", "))
 	}
@@ -113,6 +114,8 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
 		return "ejected"
+	case e.GetStandby():
+		return "standby"
 	case e.GetRemovalReason() != "":
 		return "removed (" + e.GetRemovalReason() + ")"
 	case e.GetWeight() == 0:

@@ -87,6 +87,9 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 // printTraffic prints the status lines on a service's traffic, gateways and clients.
 func (p *printer) printTraffic(s *fairleadv1.GetStatusResponse) {
 	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
+	for _, c := range s.GetRegions() {
+		p.line("regions        %s", c.GetMessage())
+	}
 	if s.GetPinned() {
 		p.line("pinned         New revisions get no traffic. To send 100%% to the latest revision: fairlead traffic %s LATEST=100", s.GetService())
 	}

@@ -36,7 +36,7 @@ var rpcAccess = []struct {
 		SetSecret GetSecret ListSecrets DeleteSecret
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
 		Expose Unexpose ListExposures
-		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget
+		AddOverride ApproveOverride RemoveOverride ListOverrides SetDisruptionBudget SetFailover
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks

@@ -36,7 +36,7 @@ var userAccess = []struct {
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		CreateQueue UpdateQueue DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
-		SetDisruptionBudget AllowCallers`},
+		SetDisruptionBudget SetFailover AllowCallers`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `

@@ -126,7 +126,7 @@ func (c *controlRole) wireComponents() {
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region, Retention: history.Retention(c.opts.Retention), OnUnlisted: c.unlisted.Record,
 		Store: c.store, Bucket: c.bucket, Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
-		Revocations: c.revoked.List,
+		Revocations: c.revoked.List, Federation: &c.federation,
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.CachedLister()},
@@ -171,12 +171,13 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts, Jobs: c.jobs,
 		Leader:    leaderStatus,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		Alerts:   c.alerts,
-		Sources:  c.sources,
-		Sinks:    c.sinks,
-		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
-		Rotation: c.rotation,
-		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
+		Alerts:           c.alerts,
+		DescribeFailover: c.discovery.DescribeFailover,
+		Sources:          c.sources,
+		Sinks:            c.sinks,
+		Address:          advertiseAddr(c.opts.Advertise, c.listenAddr),
+		Rotation:         c.rotation,
+		Unlisted:         &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,
 		ImageRegistry: image.Client{Insecure: c.opts.InsecureRegistries},
 		CA:            c.ca, MaxArtifactsTotal: c.opts.MaxArtifactBytes, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { denials.WithLabelValues("query").Inc() }, Revocations: c.revoked,

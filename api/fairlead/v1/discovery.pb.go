@@ -5244,8 +5244,10 @@ func (x *SetPolicyRequest) GetForce() bool {
 }
 
 type SetPolicyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Policy        *ServicePolicy         `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Policy *ServicePolicy         `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
+	// The effect of the policy's failover field.
+	Regions       []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5287,6 +5289,13 @@ func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
 	return nil
 }
 
+func (x *SetPolicyResponse) GetRegions() []*Condition {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
 // ServicePolicy holds a service's metadata and its routing and access settings. Unset fields use
 // the defaults.
 type ServicePolicy struct {
@@ -5305,7 +5314,8 @@ type ServicePolicy struct {
 	Labels           map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	DisruptionBudget *DisruptionBudget `protobuf:"bytes,110,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
 	// The instances serve mutual TLS with the service's certificate.
-	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	Mtls          bool            `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	Failover      *FailoverPolicy `protobuf:"bytes,160,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5403,6 +5413,184 @@ func (x *ServicePolicy) GetMtls() bool {
 	return false
 }
 
+func (x *ServicePolicy) GetFailover() *FailoverPolicy {
+	if x != nil {
+		return x.Failover
+	}
+	return nil
+}
+
+// FailoverPolicy lists the other regions that serve a service's requests when this region cannot.
+type FailoverPolicy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In order of preference.
+	Regions []string `protobuf:"bytes,1,rep,name=regions,proto3" json:"regions,omitempty"`
+	// The largest share of requests that may leave this region because its instances are unhealthy,
+	// from 1 to 100 (the default). It does not limit an evacuation.
+	MaxSpillPercent *int32 `protobuf:"varint,2,opt,name=max_spill_percent,json=maxSpillPercent,proto3,oneof" json:"max_spill_percent,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *FailoverPolicy) Reset() {
+	*x = FailoverPolicy{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailoverPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailoverPolicy) ProtoMessage() {}
+
+func (x *FailoverPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailoverPolicy.ProtoReflect.Descriptor instead.
+func (*FailoverPolicy) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *FailoverPolicy) GetRegions() []string {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
+func (x *FailoverPolicy) GetMaxSpillPercent() int32 {
+	if x != nil && x.MaxSpillPercent != nil {
+		return *x.MaxSpillPercent
+	}
+	return 0
+}
+
+type SetFailoverRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// If unset, failover is turned off.
+	Failover *FailoverPolicy `protobuf:"bytes,2,opt,name=failover,proto3" json:"failover,omitempty"`
+	// Only validates the request and returns the result.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetFailoverRequest) Reset() {
+	*x = SetFailoverRequest{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetFailoverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetFailoverRequest) ProtoMessage() {}
+
+func (x *SetFailoverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetFailoverRequest.ProtoReflect.Descriptor instead.
+func (*SetFailoverRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *SetFailoverRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *SetFailoverRequest) GetFailover() *FailoverPolicy {
+	if x != nil {
+		return x.Failover
+	}
+	return nil
+}
+
+func (x *SetFailoverRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type SetFailoverResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Result string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of created, updated, removed and unchanged.
+	// The resulting division of requests between regions, and anything that prevents failover.
+	Regions       []*Condition `protobuf:"bytes,2,rep,name=regions,proto3" json:"regions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetFailoverResponse) Reset() {
+	*x = SetFailoverResponse{}
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetFailoverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetFailoverResponse) ProtoMessage() {}
+
+func (x *SetFailoverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetFailoverResponse.ProtoReflect.Descriptor instead.
+func (*SetFailoverResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *SetFailoverResponse) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *SetFailoverResponse) GetRegions() []*Condition {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
 // DisruptionBudget limits how many of a service's instances may be unavailable after an override. Set
 // at most one field. The default is 25%.
 type DisruptionBudget struct {
@@ -5416,7 +5604,7 @@ type DisruptionBudget struct {
 
 func (x *DisruptionBudget) Reset() {
 	*x = DisruptionBudget{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5428,7 +5616,7 @@ func (x *DisruptionBudget) String() string {
 func (*DisruptionBudget) ProtoMessage() {}
 
 func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[69]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5441,7 +5629,7 @@ func (x *DisruptionBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisruptionBudget.ProtoReflect.Descriptor instead.
 func (*DisruptionBudget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DisruptionBudget) GetMaxUnavailable() int32 {
@@ -5470,7 +5658,7 @@ type SetDisruptionBudgetRequest struct {
 
 func (x *SetDisruptionBudgetRequest) Reset() {
 	*x = SetDisruptionBudgetRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5482,7 +5670,7 @@ func (x *SetDisruptionBudgetRequest) String() string {
 func (*SetDisruptionBudgetRequest) ProtoMessage() {}
 
 func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[70]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5495,7 +5683,7 @@ func (x *SetDisruptionBudgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDisruptionBudgetRequest.ProtoReflect.Descriptor instead.
 func (*SetDisruptionBudgetRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetDisruptionBudgetRequest) GetService() string {
@@ -5528,7 +5716,7 @@ type SetDisruptionBudgetResponse struct {
 
 func (x *SetDisruptionBudgetResponse) Reset() {
 	*x = SetDisruptionBudgetResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5728,7 @@ func (x *SetDisruptionBudgetResponse) String() string {
 func (*SetDisruptionBudgetResponse) ProtoMessage() {}
 
 func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[71]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5741,7 @@ func (x *SetDisruptionBudgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDisruptionBudgetResponse.ProtoReflect.Descriptor instead.
 func (*SetDisruptionBudgetResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetDisruptionBudgetResponse) GetResult() string {
@@ -5577,7 +5765,7 @@ type GuardPolicy struct {
 
 func (x *GuardPolicy) Reset() {
 	*x = GuardPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5589,7 +5777,7 @@ func (x *GuardPolicy) String() string {
 func (*GuardPolicy) ProtoMessage() {}
 
 func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[72]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5602,7 +5790,7 @@ func (x *GuardPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuardPolicy.ProtoReflect.Descriptor instead.
 func (*GuardPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GuardPolicy) GetFraction() float64 {
@@ -5631,7 +5819,7 @@ type RampPolicy struct {
 
 func (x *RampPolicy) Reset() {
 	*x = RampPolicy{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5643,7 +5831,7 @@ func (x *RampPolicy) String() string {
 func (*RampPolicy) ProtoMessage() {}
 
 func (x *RampPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[73]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5656,7 +5844,7 @@ func (x *RampPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RampPolicy.ProtoReflect.Descriptor instead.
 func (*RampPolicy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RampPolicy) GetSeconds() int32 {
@@ -5688,7 +5876,7 @@ type DecideGuardRequest struct {
 
 func (x *DecideGuardRequest) Reset() {
 	*x = DecideGuardRequest{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5888,7 @@ func (x *DecideGuardRequest) String() string {
 func (*DecideGuardRequest) ProtoMessage() {}
 
 func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[74]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5901,7 @@ func (x *DecideGuardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardRequest.ProtoReflect.Descriptor instead.
 func (*DecideGuardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DecideGuardRequest) GetService() string {
@@ -5753,7 +5941,7 @@ type DecideGuardResponse struct {
 
 func (x *DecideGuardResponse) Reset() {
 	*x = DecideGuardResponse{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +5953,7 @@ func (x *DecideGuardResponse) String() string {
 func (*DecideGuardResponse) ProtoMessage() {}
 
 func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[75]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +5966,7 @@ func (x *DecideGuardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideGuardResponse.ProtoReflect.Descriptor instead.
 func (*DecideGuardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DecideGuardResponse) GetDecided() []*FractionGuardStatus {
@@ -5801,7 +5989,7 @@ type FieldChange struct {
 
 func (x *FieldChange) Reset() {
 	*x = FieldChange{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5813,7 +6001,7 @@ func (x *FieldChange) String() string {
 func (*FieldChange) ProtoMessage() {}
 
 func (x *FieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[76]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5826,7 +6014,7 @@ func (x *FieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldChange.ProtoReflect.Descriptor instead.
 func (*FieldChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *FieldChange) GetField() string {
@@ -5870,7 +6058,7 @@ type EvidenceSummary struct {
 
 func (x *EvidenceSummary) Reset() {
 	*x = EvidenceSummary{}
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5882,7 +6070,7 @@ func (x *EvidenceSummary) String() string {
 func (*EvidenceSummary) ProtoMessage() {}
 
 func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_discovery_proto_msgTypes[77]
+	mi := &file_fairlead_v1_discovery_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5895,7 +6083,7 @@ func (x *EvidenceSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceSummary.ProtoReflect.Descriptor instead.
 func (*EvidenceSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EvidenceSummary) GetProbeAge() *durationpb.Duration {
@@ -6416,9 +6604,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10SetPolicyRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"G\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"z\n" +
 	"\x11SetPolicyResponse\x122\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\"\xc4\x03\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
+	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xfe\x03\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6429,10 +6618,22 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
 	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12J\n" +
 	"\x11disruption_budget\x18n \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12\x13\n" +
-	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x1a9\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
+	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
+	"\x0eFailoverPolicy\x12\x18\n" +
+	"\aregions\x18\x01 \x03(\tR\aregions\x12/\n" +
+	"\x11max_spill_percent\x18\x02 \x01(\x05H\x00R\x0fmaxSpillPercent\x88\x01\x01B\x14\n" +
+	"\x12_max_spill_percent\"\x80\x01\n" +
+	"\x12SetFailoverRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
+	"\bfailover\x18\x02 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"_\n" +
+	"\x13SetFailoverResponse\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\tR\x06result\x120\n" +
+	"\aregions\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xad\x01\n" +
 	"\x10DisruptionBudget\x12,\n" +
 	"\x0fmax_unavailable\x18\x01 \x01(\x05H\x00R\x0emaxUnavailable\x88\x01\x01\x12;\n" +
 	"\x17max_unavailable_percent\x18\x02 \x01(\x05H\x01R\x15maxUnavailablePercent\x88\x01\x01B\x12\n" +
@@ -6485,7 +6686,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
 	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
 	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
-	"\x12SYNC_STATE_DRIFTED\x10\x062\xf2\x0e\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\xc4\x0f\n" +
 	"\x13DiscoveryAPIService\x12V\n" +
 	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
 	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
@@ -6501,6 +6702,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\x12J\n" +
 	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\x12h\n" +
 	"\x13SetDisruptionBudget\x12'.fairlead.v1.SetDisruptionBudgetRequest\x1a(.fairlead.v1.SetDisruptionBudgetResponse\x12P\n" +
+	"\vSetFailover\x12\x1f.fairlead.v1.SetFailoverRequest\x1a .fairlead.v1.SetFailoverResponse\x12P\n" +
 	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\x12\\\n" +
 	"\x0fListSubscribers\x12#.fairlead.v1.ListSubscribersRequest\x1a$.fairlead.v1.ListSubscribersResponse\x12P\n" +
 	"\vListRouters\x12\x1f.fairlead.v1.ListRoutersRequest\x1a .fairlead.v1.ListRoutersResponse\x12Y\n" +
@@ -6524,7 +6726,7 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(SyncState)(0),                      // 0: fairlead.v1.SyncState
 	(*ListInstancesRequest)(nil),        // 1: fairlead.v1.ListInstancesRequest
@@ -6596,45 +6798,48 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*SetPolicyRequest)(nil),            // 67: fairlead.v1.SetPolicyRequest
 	(*SetPolicyResponse)(nil),           // 68: fairlead.v1.SetPolicyResponse
 	(*ServicePolicy)(nil),               // 69: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),            // 70: fairlead.v1.DisruptionBudget
-	(*SetDisruptionBudgetRequest)(nil),  // 71: fairlead.v1.SetDisruptionBudgetRequest
-	(*SetDisruptionBudgetResponse)(nil), // 72: fairlead.v1.SetDisruptionBudgetResponse
-	(*GuardPolicy)(nil),                 // 73: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),                  // 74: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),          // 75: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),         // 76: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),                 // 77: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),             // 78: fairlead.v1.EvidenceSummary
-	nil,                                 // 79: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),               // 80: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),       // 81: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),         // 82: google.protobuf.Duration
-	(*ViewSubscriber)(nil),              // 83: fairlead.v1.ViewSubscriber
-	(*Condition)(nil),                   // 84: fairlead.v1.Condition
-	(*PendingStop)(nil),                 // 85: fairlead.v1.PendingStop
+	(*FailoverPolicy)(nil),              // 70: fairlead.v1.FailoverPolicy
+	(*SetFailoverRequest)(nil),          // 71: fairlead.v1.SetFailoverRequest
+	(*SetFailoverResponse)(nil),         // 72: fairlead.v1.SetFailoverResponse
+	(*DisruptionBudget)(nil),            // 73: fairlead.v1.DisruptionBudget
+	(*SetDisruptionBudgetRequest)(nil),  // 74: fairlead.v1.SetDisruptionBudgetRequest
+	(*SetDisruptionBudgetResponse)(nil), // 75: fairlead.v1.SetDisruptionBudgetResponse
+	(*GuardPolicy)(nil),                 // 76: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                  // 77: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),          // 78: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),         // 79: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                 // 80: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),             // 81: fairlead.v1.EvidenceSummary
+	nil,                                 // 82: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),               // 83: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),       // 84: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),         // 85: google.protobuf.Duration
+	(*ViewSubscriber)(nil),              // 86: fairlead.v1.ViewSubscriber
+	(*Condition)(nil),                   // 87: fairlead.v1.Condition
+	(*PendingStop)(nil),                 // 88: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	5,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	4,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	80,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
+	83,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	3,   // 3: fairlead.v1.ListInstancesResponse.traffic:type_name -> fairlead.v1.RevisionTraffic
-	81,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	81,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	84,  // 4: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	84,  // 5: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
 	6,   // 6: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	82,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	85,  // 7: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
 	5,   // 8: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	83,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	86,  // 9: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	4,   // 10: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
 	9,   // 11: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	78,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	82,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	82,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	82,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	81,  // 12: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	85,  // 13: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	85,  // 14: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	85,  // 15: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
 	13,  // 16: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
 	12,  // 17: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	81,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	77,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	81,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	84,  // 18: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	80,  // 19: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	84,  // 20: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
 	18,  // 21: fairlead.v1.GetContractResponse.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 22: fairlead.v1.SetContractRequest.contract:type_name -> fairlead.v1.HealthContract
 	18,  // 23: fairlead.v1.SetContractResponse.contract:type_name -> fairlead.v1.HealthContract
@@ -6642,67 +6847,67 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	21,  // 25: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
 	19,  // 26: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
 	24,  // 27: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	82,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	82,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	81,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	82,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	82,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	84,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	82,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	85,  // 28: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	85,  // 29: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	84,  // 30: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	85,  // 31: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	85,  // 32: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	87,  // 33: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	85,  // 34: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
 	33,  // 35: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
 	33,  // 36: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	81,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	82,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	82,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	84,  // 37: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	85,  // 38: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	85,  // 39: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
 	35,  // 40: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
 	36,  // 41: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	84,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	87,  // 42: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
 	34,  // 43: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	82,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	84,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	82,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	82,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	84,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	84,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	82,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	82,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	82,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	85,  // 44: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	87,  // 45: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	85,  // 46: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	85,  // 47: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	87,  // 48: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	87,  // 49: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	85,  // 50: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	85,  // 51: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	85,  // 52: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
 	39,  // 53: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
 	40,  // 54: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	82,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	82,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	82,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	82,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	85,  // 55: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	85,  // 56: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	85,  // 57: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	85,  // 58: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
 	0,   // 59: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
 	43,  // 60: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	85,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	82,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	88,  // 61: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	85,  // 62: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
 	0,   // 63: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
 	46,  // 64: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
 	47,  // 65: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
 	40,  // 66: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	82,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	82,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	82,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	82,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	82,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	82,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	85,  // 67: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	85,  // 68: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	85,  // 69: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	85,  // 70: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	85,  // 71: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	85,  // 72: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
 	50,  // 73: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	81,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	82,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	84,  // 74: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	85,  // 75: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
 	13,  // 76: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
 	53,  // 77: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
 	54,  // 78: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	82,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	85,  // 79: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
 	18,  // 80: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	82,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	81,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	81,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	85,  // 81: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	84,  // 82: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	84,  // 83: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
 	57,  // 84: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
 	57,  // 85: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
 	58,  // 86: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	81,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	81,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	84,  // 87: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	84,  // 88: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
 	64,  // 89: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	63,  // 90: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
 	63,  // 91: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
@@ -6710,64 +6915,70 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	69,  // 93: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 94: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
 	69,  // 95: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
-	73,  // 96: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	74,  // 97: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	79,  // 98: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	70,  // 99: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	70,  // 100: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
-	4,   // 101: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	82,  // 102: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	82,  // 103: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	82,  // 104: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	1,   // 105: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	7,   // 106: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	10,  // 107: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	14,  // 108: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
-	16,  // 109: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
-	22,  // 110: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	48,  // 111: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	51,  // 112: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	55,  // 113: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	59,  // 114: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
-	61,  // 115: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
-	65,  // 116: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
-	67,  // 117: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
-	71,  // 118: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
-	75,  // 119: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	37,  // 120: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	41,  // 121: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	44,  // 122: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	25,  // 123: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	27,  // 124: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	29,  // 125: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	31,  // 126: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	2,   // 127: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	8,   // 128: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	11,  // 129: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	15,  // 130: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
-	17,  // 131: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
-	23,  // 132: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	49,  // 133: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	52,  // 134: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	56,  // 135: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	60,  // 136: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
-	62,  // 137: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
-	66,  // 138: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
-	68,  // 139: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
-	72,  // 140: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
-	76,  // 141: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	38,  // 142: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	42,  // 143: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	45,  // 144: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	26,  // 145: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	28,  // 146: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	30,  // 147: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	32,  // 148: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	127, // [127:149] is the sub-list for method output_type
-	105, // [105:127] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	87,  // 96: fairlead.v1.SetPolicyResponse.regions:type_name -> fairlead.v1.Condition
+	76,  // 97: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	77,  // 98: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	82,  // 99: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	73,  // 100: fairlead.v1.ServicePolicy.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	70,  // 101: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	70,  // 102: fairlead.v1.SetFailoverRequest.failover:type_name -> fairlead.v1.FailoverPolicy
+	87,  // 103: fairlead.v1.SetFailoverResponse.regions:type_name -> fairlead.v1.Condition
+	73,  // 104: fairlead.v1.SetDisruptionBudgetRequest.budget:type_name -> fairlead.v1.DisruptionBudget
+	4,   // 105: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	85,  // 106: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	85,  // 107: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	85,  // 108: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	1,   // 109: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	7,   // 110: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	10,  // 111: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	14,  // 112: fairlead.v1.DiscoveryAPIService.GetContract:input_type -> fairlead.v1.GetContractRequest
+	16,  // 113: fairlead.v1.DiscoveryAPIService.SetContract:input_type -> fairlead.v1.SetContractRequest
+	22,  // 114: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	48,  // 115: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	51,  // 116: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	55,  // 117: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	59,  // 118: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	61,  // 119: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
+	65,  // 120: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
+	67,  // 121: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
+	74,  // 122: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:input_type -> fairlead.v1.SetDisruptionBudgetRequest
+	71,  // 123: fairlead.v1.DiscoveryAPIService.SetFailover:input_type -> fairlead.v1.SetFailoverRequest
+	78,  // 124: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	37,  // 125: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	41,  // 126: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	44,  // 127: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	25,  // 128: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	27,  // 129: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	29,  // 130: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	31,  // 131: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	2,   // 132: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	8,   // 133: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	11,  // 134: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	15,  // 135: fairlead.v1.DiscoveryAPIService.GetContract:output_type -> fairlead.v1.GetContractResponse
+	17,  // 136: fairlead.v1.DiscoveryAPIService.SetContract:output_type -> fairlead.v1.SetContractResponse
+	23,  // 137: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	49,  // 138: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	52,  // 139: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	56,  // 140: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	60,  // 141: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	62,  // 142: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
+	66,  // 143: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
+	68,  // 144: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
+	75,  // 145: fairlead.v1.DiscoveryAPIService.SetDisruptionBudget:output_type -> fairlead.v1.SetDisruptionBudgetResponse
+	72,  // 146: fairlead.v1.DiscoveryAPIService.SetFailover:output_type -> fairlead.v1.SetFailoverResponse
+	79,  // 147: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	38,  // 148: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	42,  // 149: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	45,  // 150: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	26,  // 151: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	28,  // 152: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	30,  // 153: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	32,  // 154: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	132, // [132:155] is the sub-list for method output_type
+	109, // [109:132] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }
@@ -6780,13 +6991,14 @@ func file_fairlead_v1_discovery_proto_init() {
 	file_fairlead_v1_discovery_proto_msgTypes[20].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[69].OneofWrappers = []any{}
 	file_fairlead_v1_discovery_proto_msgTypes[72].OneofWrappers = []any{}
+	file_fairlead_v1_discovery_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_discovery_proto_rawDesc), len(file_fairlead_v1_discovery_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   79,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	DiscoveryAPIService_GetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
 	DiscoveryAPIService_SetPolicy_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
 	DiscoveryAPIService_SetDisruptionBudget_FullMethodName = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
+	DiscoveryAPIService_SetFailover_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/SetFailover"
 	DiscoveryAPIService_DecideGuard_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
 	DiscoveryAPIService_ListSubscribers_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
 	DiscoveryAPIService_ListRouters_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/ListRouters"
@@ -78,6 +79,9 @@ type DiscoveryAPIServiceClient interface {
 	SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
 	SetDisruptionBudget(ctx context.Context, in *SetDisruptionBudgetRequest, opts ...grpc.CallOption) (*SetDisruptionBudgetResponse, error)
+	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
+	// need not run in this region.
+	SetFailover(ctx context.Context, in *SetFailoverRequest, opts ...grpc.CallOption) (*SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -246,6 +250,16 @@ func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, in 
 	return out, nil
 }
 
+func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, in *SetFailoverRequest, opts ...grpc.CallOption) (*SetFailoverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetFailoverResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetFailover_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *discoveryAPIServiceClient) DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DecideGuardResponse)
@@ -361,6 +375,9 @@ type DiscoveryAPIServiceServer interface {
 	SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
 	SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error)
+	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
+	// need not run in this region.
+	SetFailover(context.Context, *SetFailoverRequest) (*SetFailoverResponse, error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -430,6 +447,9 @@ func (UnimplementedDiscoveryAPIServiceServer) SetPolicy(context.Context, *SetPol
 }
 func (UnimplementedDiscoveryAPIServiceServer) SetDisruptionBudget(context.Context, *SetDisruptionBudgetRequest) (*SetDisruptionBudgetResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetDisruptionBudget not implemented")
+}
+func (UnimplementedDiscoveryAPIServiceServer) SetFailover(context.Context, *SetFailoverRequest) (*SetFailoverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetFailover not implemented")
 }
 func (UnimplementedDiscoveryAPIServiceServer) DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DecideGuard not implemented")
@@ -728,6 +748,24 @@ func _DiscoveryAPIService_SetDisruptionBudget_Handler(srv interface{}, ctx conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _DiscoveryAPIService_SetFailover_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetFailoverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DiscoveryAPIServiceServer).SetFailover(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DiscoveryAPIService_SetFailover_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DiscoveryAPIServiceServer).SetFailover(ctx, req.(*SetFailoverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _DiscoveryAPIService_DecideGuard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DecideGuardRequest)
 	if err := dec(in); err != nil {
@@ -934,6 +972,10 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetDisruptionBudget",
 			Handler:    _DiscoveryAPIService_SetDisruptionBudget_Handler,
+		},
+		{
+			MethodName: "SetFailover",
+			Handler:    _DiscoveryAPIService_SetFailover_Handler,
 		},
 		{
 			MethodName: "DecideGuard",

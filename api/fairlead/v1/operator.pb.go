@@ -1578,7 +1578,9 @@ type GetStatusResponse struct {
 	// The requested autoscaling settings. Unset if the count is fixed.
 	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	// The reason for the instance count of each autoscaled revision.
-	Scaling       []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`
+	Scaling []*Condition `protobuf:"bytes,56,rep,name=scaling,proto3" json:"scaling,omitempty"`
+	// The division of requests between regions, if the service's policy lists other regions.
+	Regions       []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1826,6 +1828,13 @@ func (x *GetStatusResponse) GetAutoscaling() *Autoscaling {
 func (x *GetStatusResponse) GetScaling() []*Condition {
 	if x != nil {
 		return x.Scaling
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetRegions() []*Condition {
+	if x != nil {
+		return x.Regions
 	}
 	return nil
 }
@@ -5926,8 +5935,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xea\n" +
-	"\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\x9d\v\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5966,7 +5974,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12:\n" +
 	"\fcertificates\x18( \x03(\v2\x16.fairlead.v1.ConditionR\fcertificates\x12:\n" +
 	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x120\n" +
-	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\"\xdd\x01\n" +
+	"\ascaling\x188 \x03(\v2\x16.fairlead.v1.ConditionR\ascaling\x121\n" +
+	"\aregions\x18\xa0\x01 \x03(\v2\x16.fairlead.v1.ConditionR\aregions\"\xdd\x01\n" +
 	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
@@ -6472,102 +6481,103 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	1,   // 44: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
 	31,  // 45: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
 	1,   // 46: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	93,  // 47: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	24,  // 48: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23,  // 49: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	91,  // 50: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	93,  // 51: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	91,  // 52: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	91,  // 53: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	25,  // 54: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	31,  // 55: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	93,  // 56: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	16,  // 57: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	89,  // 58: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	1,   // 59: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	53,  // 60: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	13,  // 61: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 62: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	56,  // 63: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	91,  // 64: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	90,  // 65: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	91,  // 66: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	59,  // 67: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	91,  // 68: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	61,  // 69: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	93,  // 70: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	91,  // 71: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	69,  // 72: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	93,  // 73: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 74: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	80,  // 75: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 76: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	93,  // 77: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 78: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	1,   // 79: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	3,   // 80: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	5,   // 81: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	9,   // 82: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	11,  // 83: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	17,  // 84: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	28,  // 85: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	30,  // 86: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	33,  // 87: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	35,  // 88: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	37,  // 89: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	39,  // 90: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	41,  // 91: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	43,  // 92: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	45,  // 93: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	47,  // 94: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	49,  // 95: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	51,  // 96: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	54,  // 97: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	57,  // 98: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 99: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	63,  // 100: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	65,  // 101: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	67,  // 102: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	70,  // 103: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	78,  // 104: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	72,  // 105: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	74,  // 106: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	76,  // 107: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	81,  // 108: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	4,   // 109: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	6,   // 110: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	10,  // 111: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	12,  // 112: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	18,  // 113: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	29,  // 114: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	32,  // 115: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	34,  // 116: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	36,  // 117: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	38,  // 118: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	40,  // 119: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	42,  // 120: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	44,  // 121: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	46,  // 122: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	48,  // 123: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	50,  // 124: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	52,  // 125: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	55,  // 126: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	58,  // 127: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	62,  // 128: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	64,  // 129: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	66,  // 130: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	68,  // 131: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	71,  // 132: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	79,  // 133: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	73,  // 134: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	75,  // 135: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	77,  // 136: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	82,  // 137: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	109, // [109:138] is the sub-list for method output_type
-	80,  // [80:109] is the sub-list for method input_type
-	80,  // [80:80] is the sub-list for extension type_name
-	80,  // [80:80] is the sub-list for extension extendee
-	0,   // [0:80] is the sub-list for field type_name
+	1,   // 47: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	93,  // 48: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	24,  // 49: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	23,  // 50: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	91,  // 51: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	93,  // 52: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	91,  // 53: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	91,  // 54: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	25,  // 55: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	31,  // 56: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	93,  // 57: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	16,  // 58: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	89,  // 59: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	1,   // 60: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	53,  // 61: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	13,  // 62: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 63: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	56,  // 64: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	91,  // 65: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	90,  // 66: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	91,  // 67: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	59,  // 68: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	91,  // 69: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	61,  // 70: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	93,  // 71: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	91,  // 72: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	69,  // 73: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	93,  // 74: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 75: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	80,  // 76: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 77: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	93,  // 78: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 79: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	1,   // 80: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	3,   // 81: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	5,   // 82: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	9,   // 83: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	11,  // 84: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	17,  // 85: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	28,  // 86: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	30,  // 87: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	33,  // 88: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	35,  // 89: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	37,  // 90: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	39,  // 91: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	41,  // 92: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	43,  // 93: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	45,  // 94: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	47,  // 95: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	49,  // 96: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	51,  // 97: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	54,  // 98: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	57,  // 99: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 100: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	63,  // 101: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	65,  // 102: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	67,  // 103: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	70,  // 104: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	78,  // 105: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	72,  // 106: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	74,  // 107: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	76,  // 108: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	81,  // 109: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	4,   // 110: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	6,   // 111: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	10,  // 112: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	12,  // 113: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	18,  // 114: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	29,  // 115: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	32,  // 116: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	34,  // 117: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	36,  // 118: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	38,  // 119: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	40,  // 120: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	42,  // 121: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	44,  // 122: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	46,  // 123: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	48,  // 124: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	50,  // 125: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	52,  // 126: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	55,  // 127: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	58,  // 128: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	62,  // 129: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	64,  // 130: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	66,  // 131: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	68,  // 132: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	71,  // 133: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	79,  // 134: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	73,  // 135: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	75,  // 136: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	77,  // 137: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	82,  // 138: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	110, // [110:139] is the sub-list for method output_type
+	81,  // [81:110] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

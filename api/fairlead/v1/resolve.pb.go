@@ -112,9 +112,14 @@ type ResolveResponse struct {
 	Labels   map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Region   string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
 	// The subscription was rejected because of a capacity limit, not by policy.
-	OverCapacity  bool `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OverCapacity bool `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
+	// The division of requests between regions, starting with the local one. It is empty unless the
+	// service's policy lists other regions.
+	RegionShares []*RegionShare `protobuf:"bytes,160,rep,name=region_shares,json=regionShares,proto3" json:"region_shares,omitempty"`
+	// The gateway listeners through which clients reach other regions.
+	FailoverGateways []string `protobuf:"bytes,161,rep,name=failover_gateways,json=failoverGateways,proto3" json:"failover_gateways,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ResolveResponse) Reset() {
@@ -294,6 +299,74 @@ func (x *ResolveResponse) GetOverCapacity() bool {
 	return false
 }
 
+func (x *ResolveResponse) GetRegionShares() []*RegionShare {
+	if x != nil {
+		return x.RegionShares
+	}
+	return nil
+}
+
+func (x *ResolveResponse) GetFailoverGateways() []string {
+	if x != nil {
+		return x.FailoverGateways
+	}
+	return nil
+}
+
+// RegionShare is the part of a service's requests that one region serves.
+type RegionShare struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Region *RegionStatus          `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
+	// From 0 to 1.
+	Share         float64 `protobuf:"fixed64,2,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegionShare) Reset() {
+	*x = RegionShare{}
+	mi := &file_fairlead_v1_resolve_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegionShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegionShare) ProtoMessage() {}
+
+func (x *RegionShare) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resolve_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegionShare.ProtoReflect.Descriptor instead.
+func (*RegionShare) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resolve_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RegionShare) GetRegion() *RegionStatus {
+	if x != nil {
+		return x.Region
+	}
+	return nil
+}
+
+func (x *RegionShare) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
 // ResolvedEndpoint is the address, weight and health of an instance.
 type ResolvedEndpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -313,14 +386,17 @@ type ResolvedEndpoint struct {
 	// Why the weight is 0: health or override.
 	RemovalReason string `protobuf:"bytes,10,opt,name=removal_reason,json=removalReason,proto3" json:"removal_reason,omitempty"`
 	// Clients must use mutual TLS, and accept only spiffe://TRUST_DOMAIN/service/SERVICE.
-	Mtls          bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	Mtls bool `protobuf:"varint,130,opt,name=mtls,proto3" json:"mtls,omitempty"`
+	// Set on an agent while gateways choose the region. Use this instance only for a tag, or if no
+	// gateway is reachable.
+	Standby       bool `protobuf:"varint,160,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResolvedEndpoint) Reset() {
 	*x = ResolvedEndpoint{}
-	mi := &file_fairlead_v1_resolve_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resolve_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -332,7 +408,7 @@ func (x *ResolvedEndpoint) String() string {
 func (*ResolvedEndpoint) ProtoMessage() {}
 
 func (x *ResolvedEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resolve_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resolve_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -345,7 +421,7 @@ func (x *ResolvedEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolvedEndpoint.ProtoReflect.Descriptor instead.
 func (*ResolvedEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resolve_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_resolve_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ResolvedEndpoint) GetInstance() string {
@@ -425,6 +501,13 @@ func (x *ResolvedEndpoint) GetMtls() bool {
 	return false
 }
 
+func (x *ResolvedEndpoint) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
+}
+
 var File_fairlead_v1_resolve_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resolve_proto_rawDesc = "" +
@@ -432,7 +515,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xb1\x06\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x9f\a\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -456,10 +539,15 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x05owner\x18\x12 \x01(\tR\x05owner\x12@\n" +
 	"\x06labels\x18\x13 \x03(\v2(.fairlead.v1.ResolveResponse.LabelsEntryR\x06labels\x12\x16\n" +
 	"\x06region\x18\x14 \x01(\tR\x06region\x12#\n" +
-	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x1a9\n" +
+	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x12>\n" +
+	"\rregion_shares\x18\xa0\x01 \x03(\v2\x18.fairlead.v1.RegionShareR\fregionShares\x12,\n" +
+	"\x11failover_gateways\x18\xa1\x01 \x03(\tR\x10failoverGateways\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"V\n" +
+	"\vRegionShare\x121\n" +
+	"\x06region\x18\x01 \x01(\v2\x19.fairlead.v1.RegionStatusR\x06region\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\"\xda\x02\n" +
 	"\x10ResolvedEndpoint\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -472,7 +560,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x06region\x18\t \x01(\tR\x06region\x12%\n" +
 	"\x0eremoval_reason\x18\n" +
 	" \x01(\tR\rremovalReason\x12\x13\n" +
-	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls2V\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x19\n" +
+	"\astandby\x18\xa0\x01 \x01(\bR\astandby2V\n" +
 	"\x0eResolveService\x12D\n" +
 	"\aResolve\x12\x1b.fairlead.v1.ResolveRequest\x1a\x1c.fairlead.v1.ResolveResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -488,32 +577,36 @@ func file_fairlead_v1_resolve_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_resolve_proto_rawDescData
 }
 
-var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_fairlead_v1_resolve_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_fairlead_v1_resolve_proto_goTypes = []any{
 	(*ResolveRequest)(nil),      // 0: fairlead.v1.ResolveRequest
 	(*ResolveResponse)(nil),     // 1: fairlead.v1.ResolveResponse
-	(*ResolvedEndpoint)(nil),    // 2: fairlead.v1.ResolvedEndpoint
-	nil,                         // 3: fairlead.v1.ResolveResponse.LabelsEntry
-	(*durationpb.Duration)(nil), // 4: google.protobuf.Duration
-	(*ZoneStatus)(nil),          // 5: fairlead.v1.ZoneStatus
-	(*RouteShare)(nil),          // 6: fairlead.v1.RouteShare
-	(*RouteTag)(nil),            // 7: fairlead.v1.RouteTag
+	(*RegionShare)(nil),         // 2: fairlead.v1.RegionShare
+	(*ResolvedEndpoint)(nil),    // 3: fairlead.v1.ResolvedEndpoint
+	nil,                         // 4: fairlead.v1.ResolveResponse.LabelsEntry
+	(*durationpb.Duration)(nil), // 5: google.protobuf.Duration
+	(*ZoneStatus)(nil),          // 6: fairlead.v1.ZoneStatus
+	(*RouteShare)(nil),          // 7: fairlead.v1.RouteShare
+	(*RouteTag)(nil),            // 8: fairlead.v1.RouteTag
+	(*RegionStatus)(nil),        // 9: fairlead.v1.RegionStatus
 }
 var file_fairlead_v1_resolve_proto_depIdxs = []int32{
-	4, // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
-	4, // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
-	2, // 2: fairlead.v1.ResolveResponse.endpoints:type_name -> fairlead.v1.ResolvedEndpoint
-	5, // 3: fairlead.v1.ResolveResponse.zones:type_name -> fairlead.v1.ZoneStatus
-	6, // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
-	7, // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
-	3, // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry
-	0, // 7: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
-	1, // 8: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
-	8, // [8:9] is the sub-list for method output_type
-	7, // [7:8] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	5,  // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
+	5,  // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
+	3,  // 2: fairlead.v1.ResolveResponse.endpoints:type_name -> fairlead.v1.ResolvedEndpoint
+	6,  // 3: fairlead.v1.ResolveResponse.zones:type_name -> fairlead.v1.ZoneStatus
+	7,  // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
+	8,  // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
+	4,  // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry
+	2,  // 7: fairlead.v1.ResolveResponse.region_shares:type_name -> fairlead.v1.RegionShare
+	9,  // 8: fairlead.v1.RegionShare.region:type_name -> fairlead.v1.RegionStatus
+	0,  // 9: fairlead.v1.ResolveService.Resolve:input_type -> fairlead.v1.ResolveRequest
+	1,  // 10: fairlead.v1.ResolveService.Resolve:output_type -> fairlead.v1.ResolveResponse
+	10, // [10:11] is the sub-list for method output_type
+	9,  // [9:10] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resolve_proto_init() }
@@ -528,7 +621,7 @@ func file_fairlead_v1_resolve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resolve_proto_rawDesc), len(file_fairlead_v1_resolve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -99,7 +99,7 @@ func (w *Writer) checkExposable(ctx context.Context, e exposure.Exposure, s *ser
 	switch {
 	case err != nil:
 		return err
-	case e.External && owner == "" && !ix.Exposure(e.Service).Exists():
+	case e.External && owner == "" && !ix.Exposure(e.Service).Exists() && !ix.FailsOver(e.Service):
 		return errcode.New(errcode.NotFound, "register an instance first; to list services, run: fairlead get",
 			"service %q not found", e.Service)
 	case ix.Access(s).Reason == exposure.ReasonTCP:

@@ -19,6 +19,7 @@ type policy struct {
 	Protocol       view.Protocol     `json:"protocol"`
 	Labels         map[string]string `json:"labels"`
 	AllowedCallers []string          `json:"allowedCallers"`
+	Failover       *struct{}         `json:"failover"`
 }
 
 // record is a decoded store record. If it is corrupt, only its version is known.
@@ -73,6 +74,9 @@ func (ix *Index) Delete(kind, name string) {
 
 // Exposure returns a service's exposure. The value of a corrupt record is zero.
 func (ix *Index) Exposure(name string) service.Doc[Exposure] { return ix.exposures[name].Doc }
+
+// FailsOver reports whether a service's policy lists other regions. It then needs no local instances.
+func (ix *Index) FailsOver(name string) bool { return ix.policies[name].Value.Failover != nil }
 
 // Exposed returns the sorted names of the services that have an exposure.
 func (ix *Index) Exposed() []string { return slices.Sorted(maps.Keys(ix.exposures)) }

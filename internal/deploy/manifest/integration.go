@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Integration is a document that connects Fairlead to another system, or sets a service's disruption
-// budget. Its spec has the fields of an API message.
+// Integration is a document that connects Fairlead to another system, or sets a field of a
+// service's policy. Its spec has the fields of an API message.
 type Integration struct {
 	Kind, Name string
 	Spec       proto.Message
@@ -35,6 +35,7 @@ var integrationKinds = []integrationKind{
 	{"AlertReceiver", (*fairleadv1.AlertReceiverSpec)(nil)},
 	{"IdentityBinding", (*fairleadv1.BindingSpec)(nil)},
 	{"DisruptionBudget", (*fairleadv1.DisruptionBudget)(nil)},
+	{"FailoverPolicy", (*fairleadv1.FailoverPolicy)(nil)},
 }
 
 // integrationIndex returns the position of kind in integrationKinds, or -1.

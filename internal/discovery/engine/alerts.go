@@ -34,7 +34,7 @@ const (
 // serviceAlertReasons is ordered by severity.
 var serviceAlertReasons = []alert.Reason{
 	ReasonNoHealthyInstances, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
-	ReasonClientsFailing, ReasonRemovalUnconfirmed, ReasonSlowPropagation,
+	ReasonSpilling, ReasonClientsFailing, ReasonRemovalUnconfirmed, ReasonSlowPropagation, ReasonFailoverUnavailable,
 }
 
 // Reasons of alerts about discovery as a whole.

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -63,6 +64,11 @@ type Deployments interface {
 	ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes
 	// Activators returns those of the gateways' listeners that can wake the service.
 	Activators(service string, gateways routing.GatewayListeners) []string
+	// FailoverGateways returns the listeners through which the service's direct clients may reach other
+	// regions, or a sentence that explains why there are none.
+	FailoverGateways(service string, gateways routing.GatewayListeners) (addresses []string, cause string)
+	// InstanceCounts implements [evaluate.InstanceCounts].
+	InstanceCounts(service, revision string) (desired, reached int, ok bool)
 	// StoppingSlots returns the service's slots that are recorded as about to stop.
 	StoppingSlots(service string) []string
 	// IsHostExcluded reports whether the host is revoked or retired.
@@ -136,6 +142,8 @@ type Config struct {
 	// Revocations returns the revoked identities, as sorted ROLE/NAME, and a channel that is closed when
 	// they next change. It may be nil.
 	Revocations func() ([]string, <-chan struct{})
+	// Federation holds the peers, evacuations and region signal. It may be nil.
+	Federation *federation.Holder
 	// Now returns the wall-clock time. It does not pace ticks. The default is time.Now.
 	Now     func() time.Time
 	Logger  *slog.Logger         // optional
@@ -164,6 +172,7 @@ func New(cfg Config) *Engine {
 		cfg.Now = time.Now
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Federation = cmp.Or(cfg.Federation, &federation.Holder{})
 	if cfg.Publisher == nil {
 		cfg.Publisher = noopPublisher{}
 	}
@@ -213,6 +222,7 @@ func (ls *leaderState) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	rerouted := ls.leader.RoutesChanged()
+	_, regionsChanged := ls.engine.cfg.Federation.Get()
 	var flushTimer <-chan time.Time // nil if no flush is scheduled
 	var lastFlush time.Time
 	for {
@@ -224,6 +234,9 @@ func (ls *leaderState) run(ctx context.Context) {
 		case <-rerouted:
 			rerouted = ls.leader.RoutesChanged()
 			flushTimer = time.After(routePublishInterval - min(routePublishInterval, time.Since(lastFlush)))
+		case <-regionsChanged:
+			_, regionsChanged = ls.engine.cfg.Federation.Get()
+			ls.requestFlush()
 		case <-ls.urgent:
 			if flushTimer == nil {
 				flushTimer = time.After(urgentPublishInterval - min(urgentPublishInterval, time.Since(lastFlush)))

@@ -223,6 +223,14 @@ func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
 
 func (l *fakeLeader) Activators(_ string, g routing.GatewayListeners) []string { return g.Public }
 
+func (l *fakeLeader) FailoverGateways(string, routing.GatewayListeners) ([]string, string) {
+	return []string{"10.0.0.9:80"}, ""
+}
+
+func (l *fakeLeader) InstanceCounts(string, string) (desired, reached int, ok bool) {
+	return 0, 0, false
+}
+
 func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }
 
 func (l *fakeLeader) IsHostExcluded(string) bool { return l.retired }

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
 	"github.com/fairlead-platform/fairlead/internal/model/override"
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 	"github.com/fairlead-platform/fairlead/view"
@@ -47,8 +48,16 @@ func newCollector(e *Engine) prometheus.Collector {
 	requestsDesc := c.Desc("revision_requests_per_second", "Requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	errorsDesc := c.Desc("revision_errors_per_second", "Failed requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
 	inFlightDesc := c.Desc("revision_requests_in_flight", "Concurrent requests that clients reported for a revision, averaged over 30 seconds.", "service", "revision")
+	regionShareDesc := c.Desc("region_share", "Fraction of a service's requests that is planned for each region, if its policy lists other regions.", "service", "target_region")
 	c.Scrape = scrapeIfLeader(e, func(t *leaderState, out telemetry.Samples) {
 		t.mu.Lock()
+		for name := range t.failover.services {
+			if v := t.eval.View(name); v != nil {
+				for i, share := range federation.Shares(&v.Failover) {
+					out.Gauge(regionShareDesc, share, name, v.Failover.Regions[i].Name)
+				}
+			}
+		}
 		for name, s := range t.services {
 			for _, r := range s.traffic.means(t.tickCount) {
 				out.Gauge(requestsDesc, r.Requests, name, r.Revision)

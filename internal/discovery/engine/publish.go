@@ -145,11 +145,14 @@ func (ls *leaderState) deferFirstView(name string) bool {
 	if !ls.services.get(name).routed && ls.leader.HasService(name) {
 		return true // the controller has no route yet, or withholds it
 	}
-	if time.Since(ls.publisher.startedAt) >= confirmTimeout {
+	if !ls.isSettling() {
 		return false
 	}
 	if ls.leader.HasInstancesOnExcludedHosts(name) && len(ls.reg.ByService(name)) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
-	return ls.inventory.AwaitsReports(name)
+	return ls.inventory.AwaitsReports(name) || ls.failover.awaitsEvidence(name)
 }
+
+// isSettling reports whether this leader is so new that sources may not have reported yet.
+func (ls *leaderState) isSettling() bool { return time.Since(ls.publisher.startedAt) < confirmTimeout }

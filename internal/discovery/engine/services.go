@@ -44,7 +44,9 @@ func (ls *leaderState) applySettings(name string) {
 func (ls *leaderState) applyAttributes(name string) {
 	a := ls.settings.policy(name).Attributes()
 	a.Callers = ls.settings.mode.Publish(a.Callers)
-	ls.eval.SetAttributes(name, ls.leader.ViewAttributes(name, a, ls.gateways))
+	a = ls.leader.ViewAttributes(name, a, ls.gateways)
+	a.Failover, _ = ls.failover.attribute(name, ls.settings.policy(name), a.Protocol)
+	ls.eval.SetAttributes(name, a)
 	ls.eval.SetActivators(name, ls.leader.Activators(name, ls.gateways))
 }
 
@@ -66,6 +68,7 @@ func (ls *leaderState) syncRoutes() {
 		}
 	}
 	ls.syncRevocations()
+	ls.failover.sync()
 	all, at := ls.leader.Routes()
 	gateways := ls.leader.GatewayListeners()
 	if at == ls.publisher.routesSequence && gateways.Equal(ls.gateways) {
@@ -90,6 +93,9 @@ func (ls *leaderState) syncRoutes() {
 	for name, s := range ls.services {
 		if !routed[name] {
 			s.route, s.routed = routetable.Route{}, false
+			if ls.failover.services[name] { // its exposure or the gateways may have changed
+				ls.applyAttributes(name)
+			}
 		}
 	}
 	ls.forgetServices()
@@ -113,10 +119,11 @@ func (ls *leaderState) syncRevocations() {
 }
 
 // forgetServices drops services that have neither a route nor an instance. Instances can outlive the
-// route, and some services never have one. An exposed service keeps its empty view for gateways.
+// route, and some services never have one. An exposed service keeps its empty view for gateways,
+// and one that fails over keeps it for all clients.
 func (ls *leaderState) forgetServices() {
 	for name, s := range ls.services {
-		if !s.routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) {
+		if !s.routed && len(ls.reg.ByService(name)) == 0 && !ls.leader.IsExposed(name) && !ls.failover.services[name] {
 			ls.eval.RemoveService(name)
 			ls.engine.cfg.Publisher.Forget(name)
 			delete(ls.services, name)

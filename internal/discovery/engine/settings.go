@@ -50,6 +50,7 @@ func (ls *leaderState) reloadSettings(ctx context.Context) bool {
 	defer ls.mu.Unlock()
 	ls.settings.mode = mode
 	ls.settings.contracts, ls.settings.policies, ls.settings.sequence = contracts, policies, at
+	ls.failover.setPolicies(policies)
 	for service := range ls.services {
 		if !reflect.DeepEqual(old.contracts[service], contracts[service]) ||
 			!reflect.DeepEqual(old.policies[service], policies[service]) {

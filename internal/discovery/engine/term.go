@@ -64,6 +64,7 @@ type leaderState struct {
 	alerts     *alertSet
 	settings   settings
 	overrides  overrideSet
+	failover   failoverTracker
 	services   serviceMap
 	gateways   routing.GatewayListeners // as last published in views
 	latency    ejectionLatencyTracker
@@ -83,6 +84,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *leaderState {
 		engine: e, leader: l, log: e.log, services: serviceMap{},
 		archiveDue: make(chan struct{}, 1), urgent: make(chan struct{}, 1),
 	}
+	t.failover.ls = t
 	t.alerts = &alertSet{active: map[alertKey]alert.Alert{}, now: e.cfg.Now, log: e.log, event: t.recordEvent}
 	t.latency = ejectionLatencyTracker{histogram: e.ejectionLatency, failing: map[uint32]failureSpan{}, unpublished: map[string][]unpublishedEjection{}}
 	t.records = history.NewWriter(e.cfg.Store, l.Commit, e.log)
@@ -142,7 +144,7 @@ func (ls *leaderState) orphanedSettingsDeletes(names []string) map[string][]stor
 	names = slices.AppendSeq(names, maps.Keys(ls.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
-		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && len(ls.reg.ByService(name)) == 0 {
+		if !ls.leader.HasService(name) && !ls.leader.IsExposed(name) && !ls.failover.services[name] && len(ls.reg.ByService(name)) == 0 {
 			for _, kind := range []string{KindContract, KindPolicy} {
 				out[name] = append(out[name], newStoreDelete(store.Key{Kind: kind, Name: name}))
 			}
@@ -213,6 +215,7 @@ func (ls *leaderState) rebuild(ctx context.Context, stored storedState) bool {
 	ls.ingest = evidence.New(last, scheduler.ResultTTLTicks)
 	ls.probes = ls.newScheduler(stored.probers)
 	ls.eval.ProberName = ls.probes.ProberName
+	ls.eval.InstanceCounts = ls.leader.InstanceCounts
 	ls.inventory = ls.newInventory(sources, stored.numericIDs)
 	ls.settings.outcomesOnly, ls.settings.canProbe = ls.inventory.OutcomesOnly, ls.probes.HasProbers
 	ls.settings.orchestrated = ls.inventory.Orchestrated

@@ -38,6 +38,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	// 3. Compute verdicts.
 	transitions := ls.evaluateTick(tick)
 	ls.probes.Tick(tick)
+	ls.failover.tick()
 	ls.mu.Unlock()
 	if full {
 		notify.Signal(ls.archiveDue)

@@ -29,6 +29,8 @@ type Evaluator struct {
 	ProberName func(numericID uint32) string
 	// Shedding is true during overload. Views published while changes are delayed then have Shed set.
 	Shedding bool
+	// InstanceCounts is used by HealthyPercent. It may be nil.
+	InstanceCounts InstanceCounts
 
 	instances       evidence.IDMap[instance]
 	services        map[string]*service // keyed by name
@@ -107,7 +109,7 @@ func (e *Evaluator) SetRoute(r routetable.Route) {
 }
 
 // SetAttributes sets the policy settings that are published with a service's endpoints. The evaluator
-// adds the route's tags and traffic shares, and the minimum healthy fraction.
+// adds the route's tags and traffic shares, the minimum healthy fraction and the local region's health.
 func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
 	if s := e.service(name); !viewdiff.EqualAttributes(&s.policyAttrs, &a) {
 		s.policyAttrs = a

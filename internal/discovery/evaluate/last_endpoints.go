@@ -12,6 +12,7 @@ import (
 // replacements are not in rotation and nothing else is. An orchestrator paces a rollout by its own
 // readiness check, which can pass before ours. Its stop hooks wait while the view lists an instance.
 func (s *service) keepLastEndpoints(r *assemble.Result) {
+	s.keepsLastEndpoints = false
 	isReplacement := func(x *instance) bool {
 		return x.record.Source == registry.Orchestrator && !x.record.Terminating && !x.record.Gone && !x.record.EverReady && !x.overridden
 	}
@@ -26,5 +27,6 @@ func (s *service) keepLastEndpoints(r *assemble.Result) {
 	}
 	if len(kept) > 0 {
 		r.ReplaceEndpoints(kept)
+		s.keepsLastEndpoints = true
 	}
 }

@@ -45,6 +45,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	attributes := s.attributes()
 	attributes.Revoked = e.revokedFor(s)
+	attributes.Failover = e.failover(s)
+	failoverChanged := !viewdiff.EqualFailover(&target.Failover, &attributes.Failover)
+	includeNonUrgent = includeNonUrgent || failoverChanged
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
 	diff := out.Result.DiffFrom(s.published)
 	diff.StoreDigest()
@@ -56,6 +59,7 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 			out.View, out.Changed, out.Kind = target, true, viewdiff.Adds
 		}
 		return out
+	case attributes.Failover.Enabled(): // clients need it even without instances
 	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.hasRoute) && !s.allTerminating():
 		return out // no instances known yet; do not publish an empty view
 	}
@@ -90,6 +94,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 	}
 	viewdiff.SetAttributes(target, attributes)
 	out.Kind = diff.Kind(s.isRemovalPlanned)
+	if failoverChanged && s.published != nil {
+		out.Kind |= viewdiff.Withdraws
+	}
 	e.setPublished(s, target)
 	out.View, out.Changed = target, true
 	return out
@@ -221,6 +228,9 @@ type service struct {
 
 	activators     []string // addresses of the gateways that can wake the service
 	usesActivators bool     // the view lists them instead of the instances
+
+	capacity           capacity
+	keepsLastEndpoints bool // the view lists terminating instances, whose replacements are not ready
 
 	mtlsPolicy      bool // the policy declares mutual TLS
 	hadMTLSInstance bool // a deployed instance has served mutual TLS in this term

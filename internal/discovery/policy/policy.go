@@ -1,5 +1,5 @@
 // Package policy defines a service's discovery policy: its owner, labels, protocol, zone preference,
-// minimum healthy fraction, slow start, allowed callers and disruption budget.
+// minimum healthy fraction, slow start, allowed callers, disruption budget and failover.
 package policy
 
 import (
@@ -40,6 +40,8 @@ type Policy struct {
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
 	// DisruptionBudget limits how many instances may be unavailable after an override.
 	DisruptionBudget override.Budget `json:"disruptionBudget,omitzero"`
+	// Failover, if set, lets other regions serve the service's requests.
+	Failover *Failover `json:"failover,omitempty"`
 }
 
 // FractionGuard configures what happens when too few of a service's instances are healthy.
@@ -114,7 +116,7 @@ func (p Policy) Validate() error {
 		}
 	}
 	rejectIf(len(p.Owner) > maxOwnerBytes, "owner has %d bytes: use at most %d", len(p.Owner), maxOwnerBytes)
-	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate())
+	errs = append(errs, naming.CheckLabels(p.Labels), p.DisruptionBudget.Validate(), p.Failover.Validate(p.Protocol))
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)

@@ -139,6 +139,28 @@ func (s *Store) SetDisruptionBudget(ctx context.Context, r ChangeRequest, b over
 	return result, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(p *policy.Policy) { p.DisruptionBudget = b })
 }
 
+// SetFailover changes only the failover field of a service's policy; nil removes it. The caller must
+// validate f. It returns "created", "updated", "removed" or "unchanged". With dryRun, it stores nothing.
+func (s *Store) SetFailover(ctx context.Context, r ChangeRequest, f *policy.Failover, dryRun bool) (result string, _ error) {
+	current, _, err := s.Policy(ctx, r.Service) // a corrupt policy must not be reset to the defaults
+	switch {
+	case err != nil:
+		return "", err
+	case reflect.DeepEqual(current.Failover, f):
+		return "unchanged", nil
+	case current.Failover == nil:
+		result = "created"
+	case f == nil:
+		result = "removed"
+	default:
+		result = "updated"
+	}
+	if dryRun {
+		return result, nil
+	}
+	return result, putWithAudit(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), func(p *policy.Policy) { p.Failover = f })
+}
+
 // putWithAudit edits a service's health contract or policy, and stores it with an audit record of the
 // changed fields. If no valid value was stored before, it edits defaults.
 func putWithAudit[T any](ctx context.Context, st store.Store, r ChangeRequest, storeKind, auditKind string, defaults T, edit func(*T)) error {

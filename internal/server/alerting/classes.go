@@ -40,6 +40,8 @@ var classes = map[alert.Reason]class{
 	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},
 	"HighErrorRate":         {Critical, 30 * time.Second, "", "requests-are-failing"},
 	"ClientsFailing":        {Warning, time.Minute, "", "requests-are-failing"},
+	"SpillingToRegion":      {Warning, 30 * time.Second, "", "spilling-to-another-region"},
+	"FailoverUnavailable":   {Warning, 5 * time.Minute, "", "spilling-to-another-region"},
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
 	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
 	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},

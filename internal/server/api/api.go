@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
@@ -138,6 +139,8 @@ type Config struct {
 	// ImageRegistry resolves image tags.
 	ImageRegistry image.Client
 	Log           *slog.Logger // optional
+	// DescribeFailover explains how a policy divides requests between regions. It may be nil.
+	DescribeFailover func(service string, p policy.Policy) []alert.Alert
 }
 
 func authenticatedName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
@@ -260,6 +263,7 @@ func New(c Config) *API {
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
 	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
+	failover := failoverPolicies{region: c.Region, settings: serviceSettings, describe: c.DescribeFailover}
 	access := &accessReader{state: reader, gateways: c.Gateways}
 	a.exposures = &exposureAPI{state: reader, writer: writer, access: access, views: c.Views}
 	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
@@ -279,7 +283,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts, secrets: c.Secrets,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
 		views: c.Views, health: health, access: access, sinks: c.Sinks, defaults: a.DefaultAccess,
-		overrides: a.Overrides,
+		overrides: a.Overrides, failover: failover,
 	}
 	a.jobs = &jobAPI{jobs: c.Jobs, writer: writer, secrets: c.Secrets, logs: c.Logs}
 	a.secrets = &secretAPI{secrets: c.Secrets, log: a.log}
@@ -292,7 +296,7 @@ func New(c Config) *API {
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		discovery: c.Discovery, views: c.Views, health: health,
 		settings: serviceSettings, bucket: c.Bucket,
-		diagnostics: c.Diagnostics, drills: c.Drills,
+		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {

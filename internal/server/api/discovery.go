@@ -41,6 +41,7 @@ type discoveryAPI struct {
 	bucket      bucket.Bucket
 	diagnostics Diagnostics
 	drills      Drills
+	failover    failoverPolicies
 }
 
 func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {

@@ -81,15 +81,18 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 }
 
 func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
-	r, err := a.newChangeRequest(ctx, req.Msg.GetService())
-	if err != nil {
-		return nil, err
-	}
 	p := policy.DefaultPolicy()
 	if err := protoToStruct(req.Msg.GetPolicy(), &p); err != nil {
 		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
 	}
+	r, err := a.newPolicyChange(ctx, req.Msg.GetService(), p)
+	if err != nil {
+		return nil, err
+	}
 	effective, deployed, err := a.withDeployedFields(ctx, r.Service, p)
+	if err == nil {
+		err = a.failover.check(p.Failover, effective.Protocol)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +108,7 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 		return nil, err
 	}
 	out := &fairleadv1.ServicePolicy{}
-	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, structToProto(effective, out))
+	return respond(&fairleadv1.SetPolicyResponse{Policy: out, Regions: a.failover.conditions(ctx, r.Service)}, structToProto(effective, out))
 }
 
 func (a *discoveryAPI) SetDisruptionBudget(ctx context.Context, req *connect.Request[fairleadv1.SetDisruptionBudgetRequest]) (*connect.Response[fairleadv1.SetDisruptionBudgetResponse], error) {

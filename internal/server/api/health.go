@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -103,7 +104,7 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	if all, _ := hr.sortedInstances(name); len(all) > 0 {
 		return nil
 	}
-	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed {
+	if _, _, exposed, _ := records.Get[exposure.Exposure](ctx, hr.state.Store, exposure.Kind, name); exposed || hr.failsOver(ctx, name) {
 		return nil
 	}
 	// Discovery sees a source's instances only after its next tick.
@@ -113,6 +114,12 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	}
 	d, _, err := hr.state.Desired(ctx, name)
 	return cmp.Or(err, d.RequirePort("endpoints, clients or health checks in discovery"))
+}
+
+// failsOver reports whether a service's policy lists other regions, so that it needs no instances here.
+func (hr *healthReader) failsOver(ctx context.Context, name string) bool {
+	p, _, _, _ := records.Get[policy.Policy](ctx, hr.state.Store, engine.KindPolicy, name)
+	return p.Failover != nil
 }
 
 // sortedInstances returns a service's instances by revision and slot, or false if not yet known.

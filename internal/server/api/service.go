@@ -38,6 +38,7 @@ import (
 
 // serviceAPI serves the RPCs that deploy, change and inspect services.
 type serviceAPI struct {
+	failover  failoverPolicies
 	defaults  *defaultaccess.Manager
 	store     store.Store
 	state     *state.Reader

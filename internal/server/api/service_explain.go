@@ -47,6 +47,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	if _, access := a.access.lookup(ctx, name); access != nil && s.Deployed() && !s.IsPool() {
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: "access", Lines: []*fairleadv1.Condition{access}})
 	}
+	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
 	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)
@@ -69,12 +70,13 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string, gateways 
 	out := &fairleadv1.ExplainServiceResponse{Service: name, Summary: conditionProto(access.Condition()), Health: healthProto(health)}
 	findings := slices.Concat(a.leader.ServiceAlerts(name), explain.ExternalSaturationAlerts(name, gateways),
 		explain.HandshakeAlerts(name, gateways), a.overrides.Conditions(ctx, name), a.healthFindings(name, nil), a.clientAlerts(ctx, name))
-	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden {
+	if health.Observed && health.Desired() == 0 && access.Visibility != routetable.Hidden && !a.health.failsOver(ctx, name) {
 		findings.Add("NoInstances", "The service has no instances, so gateways respond with 503. Register one, or run `fairlead unexpose {service}`.", name)
 	}
 	if len(findings) > 0 {
 		out.Sections = []*fairleadv1.ExplainSection{{Title: "alerts", Lines: conditionsProto(findings)}}
 	}
+	out.Sections = append(out.Sections, a.failover.sections(ctx, name)...)
 	out.Sections = append(out.Sections, callerSections(ctx, a.defaults, name)...)
 	out.Sections = append(out.Sections, a.access.httpsSections(name)...)
 	out.Sections = append(out.Sections, sinkSections(a.sinks, name)...)

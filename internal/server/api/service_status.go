@@ -50,6 +50,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	}
 	out.Autoscaling, out.Scaling = servicepb.AutoscalingProto(d.Autoscaling), conditionsProto(a.leader.ScalingReasons(name))
 	out.Url, out.Access = a.access.lookup(ctx, name)
+	out.Regions = a.failover.conditions(ctx, name)
 	cluster, err := a.state.ClusterState(ctx)
 	if err != nil {
 		return nil, err

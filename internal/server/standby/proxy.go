@@ -141,6 +141,7 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 
 	fairleadv1connect.DiscoveryAPIServiceSetDisruptionBudgetProcedure: false,
+	fairleadv1connect.DiscoveryAPIServiceSetFailoverProcedure:         false,
 	fairleadv1connect.OverrideAPIServiceAddOverrideProcedure:          false,
 	fairleadv1connect.OverrideAPIServiceApproveOverrideProcedure:      false,
 	fairleadv1connect.OverrideAPIServiceRemoveOverrideProcedure:       false,

@@ -75,6 +75,9 @@ const (
 	// DiscoveryAPIServiceSetDisruptionBudgetProcedure is the fully-qualified name of the
 	// DiscoveryAPIService's SetDisruptionBudget RPC.
 	DiscoveryAPIServiceSetDisruptionBudgetProcedure = "/fairlead.v1.DiscoveryAPIService/SetDisruptionBudget"
+	// DiscoveryAPIServiceSetFailoverProcedure is the fully-qualified name of the DiscoveryAPIService's
+	// SetFailover RPC.
+	DiscoveryAPIServiceSetFailoverProcedure = "/fairlead.v1.DiscoveryAPIService/SetFailover"
 	// DiscoveryAPIServiceDecideGuardProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// DecideGuard RPC.
 	DiscoveryAPIServiceDecideGuardProcedure = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
@@ -132,6 +135,9 @@ type DiscoveryAPIServiceClient interface {
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
 	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
+	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
+	// need not run in this region.
+	SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -247,6 +253,12 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
 			connect.WithClientOptions(opts...),
 		),
+		setFailover: connect.NewClient[v1.SetFailoverRequest, v1.SetFailoverResponse](
+			httpClient,
+			baseURL+DiscoveryAPIServiceSetFailoverProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetFailover")),
+			connect.WithClientOptions(opts...),
+		),
 		decideGuard: connect.NewClient[v1.DecideGuardRequest, v1.DecideGuardResponse](
 			httpClient,
 			baseURL+DiscoveryAPIServiceDecideGuardProcedure,
@@ -314,6 +326,7 @@ type discoveryAPIServiceClient struct {
 	getPolicy           *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
 	setPolicy           *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
 	setDisruptionBudget *connect.Client[v1.SetDisruptionBudgetRequest, v1.SetDisruptionBudgetResponse]
+	setFailover         *connect.Client[v1.SetFailoverRequest, v1.SetFailoverResponse]
 	decideGuard         *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
 	listSubscribers     *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
 	listRouters         *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
@@ -394,6 +407,11 @@ func (c *discoveryAPIServiceClient) SetDisruptionBudget(ctx context.Context, req
 	return c.setDisruptionBudget.CallUnary(ctx, req)
 }
 
+// SetFailover calls fairlead.v1.DiscoveryAPIService.SetFailover.
+func (c *discoveryAPIServiceClient) SetFailover(ctx context.Context, req *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error) {
+	return c.setFailover.CallUnary(ctx, req)
+}
+
 // DecideGuard calls fairlead.v1.DiscoveryAPIService.DecideGuard.
 func (c *discoveryAPIServiceClient) DecideGuard(ctx context.Context, req *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error) {
 	return c.decideGuard.CallUnary(ctx, req)
@@ -465,6 +483,9 @@ type DiscoveryAPIServiceHandler interface {
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
 	// SetDisruptionBudget changes one field of a service's policy, and keeps the others.
 	SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error)
+	// SetFailover changes the failover field of a service's policy, and keeps the others. The service
+	// need not run in this region.
+	SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error)
 	// DecideGuard records an operator's decision on fraction guards that are active in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
 	// ListSubscribers returns a service's subscribers and the view version that each uses.
@@ -576,6 +597,12 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetDisruptionBudget")),
 		connect.WithHandlerOptions(opts...),
 	)
+	discoveryAPIServiceSetFailoverHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceSetFailoverProcedure,
+		svc.SetFailover,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetFailover")),
+		connect.WithHandlerOptions(opts...),
+	)
 	discoveryAPIServiceDecideGuardHandler := connect.NewUnaryHandler(
 		DiscoveryAPIServiceDecideGuardProcedure,
 		svc.DecideGuard,
@@ -654,6 +681,8 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceSetPolicyHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceSetDisruptionBudgetProcedure:
 			discoveryAPIServiceSetDisruptionBudgetHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceSetFailoverProcedure:
+			discoveryAPIServiceSetFailoverHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceDecideGuardProcedure:
 			discoveryAPIServiceDecideGuardHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceListSubscribersProcedure:
@@ -733,6 +762,10 @@ func (UnimplementedDiscoveryAPIServiceHandler) SetPolicy(context.Context, *conne
 
 func (UnimplementedDiscoveryAPIServiceHandler) SetDisruptionBudget(context.Context, *connect.Request[v1.SetDisruptionBudgetRequest]) (*connect.Response[v1.SetDisruptionBudgetResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetDisruptionBudget is not implemented"))
+}
+
+func (UnimplementedDiscoveryAPIServiceHandler) SetFailover(context.Context, *connect.Request[v1.SetFailoverRequest]) (*connect.Response[v1.SetFailoverResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetFailover is not implemented"))
 }
 
 func (UnimplementedDiscoveryAPIServiceHandler) DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error) {

@@ -149,6 +149,10 @@ func (noDeployments) ViewAttributes(_ string, a view.Attributes, _ routing.Gatew
 	return a
 }
 
+func (noDeployments) InstanceCounts(string, string) (desired, reached int, ok bool) {
+	return 0, 0, false
+}
+
 func (noDeployments) HasService(string) bool        { return false }
 func (noDeployments) StoppingSlots(string) []string { return nil }
 func (noDeployments) IsHostExcluded(string) bool    { return false }

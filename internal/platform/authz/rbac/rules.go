@@ -141,6 +141,7 @@ var rules = map[string]Rule{
 	"ExposureAPIService/ListExposures": list(ReadServices),
 
 	"DiscoveryAPIService/SetDisruptionBudget": write(DeployServices, "service"),
+	"DiscoveryAPIService/SetFailover":         write(DeployServices, "service"),
 	"OverrideAPIService/AddOverride":          {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/ApproveOverride":      {OperateServices, ObjectScope, "service", AuditAttempts},
 	"OverrideAPIService/RemoveOverride":       {OperateServices, ObjectScope, "service", AuditAttempts},

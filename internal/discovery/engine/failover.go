@@ -1,0 +1,205 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Reasons of the alerts and conditions about a service that fails over to other regions.
+const (
+	ReasonSpilling            alert.Reason = "SpillingToRegion"    // requests leave because instances are unhealthy
+	ReasonFailoverUnavailable alert.Reason = "FailoverUnavailable" // a listed region cannot be used
+	ReasonRegionShare         alert.Reason = "RegionShare"
+	ReasonNoFailoverGateway   alert.Reason = "NoFailoverGateway" // direct clients do not fail over
+)
+
+// failoverTracker keeps the Failover attribute of views up to date. The leader's lock guards it.
+type failoverTracker struct {
+	ls       *leaderState
+	state    *federation.State
+	services map[string]bool // those whose policy lists other regions
+}
+
+// sync applies changes in the multi-region state, and adds the services that have only a policy.
+func (ft *failoverTracker) sync() {
+	ls := ft.ls
+	state, _ := ls.engine.cfg.Federation.Get()
+	changed := state != ft.state
+	ft.state = state
+	for name := range ft.services {
+		if ls.services[name] == nil {
+			ls.applySettings(name)
+		} else if changed {
+			ls.applyAttributes(name)
+		}
+	}
+}
+
+// setPolicies records which services fail over.
+func (ft *failoverTracker) setPolicies(policies map[string]policy.Policy) {
+	before := ft.services
+	ft.services = map[string]bool{}
+	for name, p := range policies {
+		if p.Failover != nil {
+			ft.services[name] = true
+		}
+	}
+	for name := range before {
+		if !ft.services[name] {
+			ft.ls.alerts.resolve(name, ReasonSpilling)
+			ft.ls.alerts.resolve(name, ReasonFailoverUnavailable)
+		}
+	}
+}
+
+// attribute returns the Failover attribute for a service with policy p, without the local region's
+// health. If it lists no gateways, noGateway explains why.
+func (ft *failoverTracker) attribute(name string, p policy.Policy, protocol view.Protocol) (f view.Failover, noGateway string) {
+	ls, local := ft.ls, ft.ls.engine.cfg.Region
+	if p.Failover == nil || protocol == view.TCP || p.Failover.CheckRegion(local) != nil {
+		return f, ""
+	}
+	state, _ := ls.engine.cfg.Federation.Get()
+	f = view.Failover{Regions: state.RegionStatuses(name, local, p.Failover.Regions), MaxSpillPercent: p.Failover.SpillLimit()}
+	if p.MTLS {
+		return f, "The service requires mTLS, and clients would call gateways in plaintext."
+	}
+	f.Gateways, noGateway = ls.leader.FailoverGateways(name, ls.gateways)
+	return f, noGateway
+}
+
+// tick updates the alerts, and notices changes in health that no instance causes, such as a lower
+// desired count or a wake-up that takes too long.
+func (ft *failoverTracker) tick() {
+	ls := ft.ls
+	for name := range ft.services {
+		v := ls.eval.View(name)
+		if v == nil {
+			continue
+		}
+		if v.Deleted && !ls.leader.HasService(name) { // it now runs only in other regions
+			ls.eval.SetRoute(routetable.Route{Service: name})
+		}
+		f := &v.Failover
+		if f.Enabled() && (f.Regions[0].HealthyPercent < 100 || v.ScaledToZero) && ls.eval.HealthyPercent(name) != f.Regions[0].HealthyPercent {
+			ls.eval.MarkDirty(name)
+		}
+		ft.updateAlerts(name, f)
+	}
+}
+
+func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
+	var problems, receivers []string
+	shares := federation.Shares(f)
+	for i := 1; i < len(f.Regions); i++ {
+		if problem := ft.peerProblem(name, f.Regions[i].Name); problem != "" {
+			problems = append(problems, f.Regions[i].Name+" "+problem)
+		}
+		if shares[i] > 0 {
+			receivers = append(receivers, f.Regions[i].Name)
+		}
+	}
+	alerts := ft.ls.alerts
+	if len(problems) > 0 {
+		alerts.raise(name, alert.New(ReasonFailoverUnavailable, "Cannot fail over to every listed region: {cause}.", strings.Join(problems, "; ")))
+	} else {
+		alerts.resolve(name, ReasonFailoverUnavailable)
+	}
+	if len(receivers) > 0 && f.Regions[0].HealthyPercent < federation.SpillThresholdPercent && ft.runsLocally(name) {
+		alerts.raise(name, alert.New(ReasonSpilling,
+			"{share} of requests go to {regions}, because {healthy}% of the expected instances are healthy. Run `fairlead explain {service}`.",
+			percentText(1-shares[0]), receivers, f.Regions[0].HealthyPercent, name))
+	} else {
+		alerts.resolve(name, ReasonSpilling)
+	}
+}
+
+// runsLocally reports whether the service is deployed, or has had an instance during this term.
+func (ft *failoverTracker) runsLocally(name string) bool {
+	return ft.ls.leader.HasService(name) || ft.ls.services.get(name).source != "" || len(ft.ls.reg.ByService(name)) > 0
+}
+
+// peerProblem returns the configuration that is missing for a region to serve the service, or "".
+func (ft *failoverTracker) peerProblem(name, region string) string {
+	state, _ := ft.ls.engine.cfg.Federation.Get()
+	local := ft.ls.engine.cfg.Region
+	peer, isPeer := state.Peers[region]
+	_, exported := peer.Services[name]
+	switch {
+	case !isPeer:
+		return fmt.Sprintf("is not a peer (run `fairlead peer token %s` there and `fairlead peer add %s` here)", local, region)
+	case !exported:
+		return fmt.Sprintf("does not export the service (run `fairlead export %s --to %s` there)", name, local)
+	case len(peer.Gateways) == 0:
+		return "has no gateway with a listener for other regions"
+	}
+	return ""
+}
+
+// describe returns each region's share of the requests with its cause, and any limit on direct clients.
+func (ft *failoverTracker) describe(name string, p policy.Policy) (out alert.List) {
+	ls := ft.ls
+	f, noGateway := ft.attribute(name, p, ls.leader.ViewAttributes(name, p.Attributes(), ls.gateways).Protocol)
+	if !f.Enabled() {
+		return nil
+	}
+	f.Regions[0].HealthyPercent = ls.healthyPercent(name)
+	for i, share := range federation.Shares(&f) {
+		r := f.Regions[i]
+		c := alert.New(ReasonRegionShare, "{share} to {region}", percentText(share), r.Name).AppendIf(i == 0, " (local)")
+		switch problem := ft.peerProblem(name, r.Name); {
+		case i > 0 && problem != "":
+			c = c.Append(", which {cause}", problem)
+		case i == 0 && !ft.runsLocally(name):
+			c = c.Append(": the service does not run in this region")
+		default:
+			c = c.Append(": {healthy}% of its expected instances are healthy", r.HealthyPercent).
+				AppendIf(i == 0 && f.MaxSpillPercent < 100, "; at most {limit}% of requests spill", f.MaxSpillPercent)
+		}
+		out = append(out, c.AppendIf(r.AdmitPercent == 0, "; it is evacuated").
+			AppendIf(r.AdmitPercent > 0 && r.AdmitPercent < 100, "; it admits {admit}% of its traffic during a shift-back", r.AdmitPercent).
+			Append("."))
+	}
+	if noGateway != "" {
+		out.Add(ReasonNoFailoverGateway, "Resolver, agent, xDS and DNS clients do not fail over. {cause}", noGateway)
+	}
+	return out
+}
+
+func percentText(fraction float64) string { return fmt.Sprintf("%.0f%%", 100*fraction) }
+
+// DescribeFailover returns how a service's requests are divided between regions under policy p, and
+// why. It is empty if p lists no other regions, or this replica is not the leader.
+func (e *Engine) DescribeFailover(service string, p policy.Policy) (out []alert.Alert) {
+	e.withLeaderState(func(t *leaderState) { out = t.failover.describe(service, p) })
+	return out
+}
+
+// HealthyPercent returns the percentage of a service's expected instances that are healthy; see
+// [view.RegionStatus]. It is 100 until a new leader has evidence. Views are published under the lock
+// that it takes, so a Publisher must not call it synchronously.
+func (e *Engine) HealthyPercent(service string) int {
+	percent := 100
+	e.withLeaderState(func(t *leaderState) { percent = t.healthyPercent(service) })
+	return percent
+}
+
+func (ls *leaderState) healthyPercent(name string) int {
+	if ls.eval.View(name) == nil && ls.isSettling() && (ls.tickCount == 0 || ls.services[name] != nil) {
+		return 100
+	}
+	return ls.eval.HealthyPercent(name)
+}
+
+// awaitsEvidence reports whether a new leader's first view of a service could cause a spill only because
+// sources or hosts have not reported yet. Clients keep their cached views meanwhile.
+func (ft *failoverTracker) awaitsEvidence(name string) bool {
+	ls := ft.ls
+	return ft.services[name] && (ls.tickCount == 0 || ls.leader.HasService(name)) && ls.eval.HealthyPercent(name) < federation.SpillThresholdPercent
+}

@@ -1,0 +1,84 @@
+package api
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// failoverPolicies checks and describes the failover field of services' policies.
+type failoverPolicies struct {
+	region   string
+	settings *settings.Store
+	describe func(service string, p policy.Policy) []alert.Alert // may be nil
+}
+
+func (fp failoverPolicies) check(f *policy.Failover, protocol view.Protocol) error {
+	if err := f.Validate(protocol); err != nil {
+		return errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
+	}
+	return f.CheckRegion(fp.region)
+}
+
+// conditions returns how a service's requests are divided between regions under its stored policy.
+func (fp failoverPolicies) conditions(ctx context.Context, name string) []*fairleadv1.Condition {
+	if fp.describe == nil || fp.region == "" {
+		return nil
+	}
+	p, _, err := fp.settings.Policy(ctx, name)
+	if err != nil { // the access condition reports a corrupt policy
+		return nil
+	}
+	return conditionsProto(fp.describe(name, p))
+}
+
+func (fp failoverPolicies) sections(ctx context.Context, name string) []*fairleadv1.ExplainSection {
+	if lines := fp.conditions(ctx, name); len(lines) > 0 {
+		return []*fairleadv1.ExplainSection{{Title: "regions", Lines: lines}}
+	}
+	return nil
+}
+
+func (a *discoveryAPI) SetFailover(ctx context.Context, req *connect.Request[fairleadv1.SetFailoverRequest]) (*connect.Response[fairleadv1.SetFailoverResponse], error) {
+	m, name := req.Msg, req.Msg.GetService()
+	if err := naming.CheckServiceName(name); err != nil {
+		return nil, err
+	}
+	p, _, err := a.settings.Policy(ctx, name)
+	if err == nil {
+		p, _, err = a.withDeployedFields(ctx, name, p)
+	}
+	if p.Failover = nil; err == nil && m.GetFailover() != nil {
+		err = protoToStruct(m.GetFailover(), &p.Failover)
+	}
+	if err == nil {
+		err = a.failover.check(p.Failover, p.Protocol)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r, err := a.newPolicyChange(ctx, name, p)
+	if err != nil {
+		return nil, err
+	}
+	result, err := a.settings.SetFailover(ctx, r, p.Failover, m.GetDryRun())
+	return respond(&fairleadv1.SetFailoverResponse{Result: result, Regions: a.failover.conditions(ctx, name)}, err)
+}
+
+// newPolicyChange is like newChangeRequest, but accepts an unknown service if its new policy lists
+// other regions in which it runs.
+func (a *discoveryAPI) newPolicyChange(ctx context.Context, name string, p policy.Policy) (settings.ChangeRequest, error) {
+	r, err := a.newChangeRequest(ctx, name)
+	if p.Failover != nil && errcode.CodeOf(err) == errcode.NotFound {
+		err = naming.CheckServiceName(name)
+	}
+	return r, err
+}
