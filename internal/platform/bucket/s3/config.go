@@ -46,9 +46,12 @@ func (l Location) String() string { return strings.TrimSuffix("s3://"+l.Bucket+"
 // ParseURL parses s3://NAME[/PREFIX] with the optional parameters region, endpoint and path-style.
 // Errors do not quote the URL, in case it contains credentials.
 func ParseURL(rawURL string) (Location, error) {
+	return parseURL(rawURL, "--bucket", "use a directory, or s3://NAME[/PREFIX][?region=REGION&endpoint=URL&path-style=BOOL]")
+}
+
+func parseURL(rawURL, subject, hint string) (Location, error) {
 	invalid := func(format string, args ...any) (Location, error) {
-		const hint = "use a directory, or s3://NAME[/PREFIX][?region=REGION&endpoint=URL&path-style=BOOL]"
-		return Location{}, errcode.New(errcode.Invalid, hint, "invalid --bucket: "+format, args...)
+		return Location{}, errcode.New(errcode.Invalid, hint, "invalid "+subject+": "+format, args...)
 	}
 	u, err := url.Parse(rawURL)
 	switch {

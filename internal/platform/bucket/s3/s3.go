@@ -76,15 +76,26 @@ var _ bucket.Bucket = (*Bucket)(nil)
 // New returns a bucket that uses the default AWS credential chain. It sends no request; see
 // [Bucket.Check].
 func New(ctx context.Context, at Location, lock LockMode) (*Bucket, error) {
+	c, err := newClient(ctx, at)
+	if err != nil {
+		const hint = "set AWS_REGION or add ?region=REGION to --bucket, and check the AWS configuration files"
+		return nil, errcode.New(errcode.Invalid, hint, "cannot use %s: %w", at, err)
+	}
+	return &Bucket{at: at, lock: lock, client: client{
+		get: c.GetObject, put: c.PutObject, delete: c.DeleteObject, listVersions: c.ListObjectVersions, getLockConfig: c.GetObjectLockConfiguration,
+		createUpload: c.CreateMultipartUpload, uploadPart: c.UploadPart, completeUpload: c.CompleteMultipartUpload, abortUpload: c.AbortMultipartUpload,
+	}}, nil
+}
+
+func newClient(ctx context.Context, at Location) (*sdk.Client, error) {
 	cfg, err := awsconfig.Load(ctx, &pb.AWSAccess{Region: at.Region})
 	if err != nil && cfg.Region == "" && at.Endpoint != "" { // most other servers ignore the region
 		cfg, err = awsconfig.Load(ctx, &pb.AWSAccess{Region: "us-east-1"})
 	}
 	if err != nil {
-		const hint = "set AWS_REGION or add ?region=REGION to --bucket, and check the AWS configuration files"
-		return nil, errcode.New(errcode.Invalid, hint, "cannot use %s: %w", at, err)
+		return nil, err
 	}
-	c := sdk.NewFromConfig(cfg, func(o *sdk.Options) {
+	return sdk.NewFromConfig(cfg, func(o *sdk.Options) {
 		if at.Endpoint != "" {
 			o.BaseEndpoint = &at.Endpoint
 		}
@@ -97,11 +108,7 @@ func New(ctx context.Context, at Location, lock LockMode) (*Bucket, error) {
 		if h, ok := o.HTTPClient.(*awshttp.BuildableClient); ok {
 			o.HTTPClient = h.WithDialerOptions(func(d *net.Dialer) { d.Timeout = dialTimeout })
 		}
-	})
-	return &Bucket{at: at, lock: lock, client: client{
-		get: c.GetObject, put: c.PutObject, delete: c.DeleteObject, listVersions: c.ListObjectVersions, getLockConfig: c.GetObjectLockConfiguration,
-		createUpload: c.CreateMultipartUpload, uploadPart: c.UploadPart, completeUpload: c.CompleteMultipartUpload, abortUpload: c.AbortMultipartUpload,
-	}}, nil
+	}), nil
 }
 
 // Location returns where the bucket is.

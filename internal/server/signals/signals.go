@@ -1,0 +1,266 @@
+// Package signals stores where a region reads the region signal, and follows the signal on the leader.
+// See docs/adr/0072.
+package signals
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+	"github.com/fairlead-platform/fairlead/internal/platform/watchcache"
+)
+
+var recordKey = store.Key{Kind: "signal", Name: "region"}
+
+// record is never deleted, so that the sequence does not go backwards when the sources change.
+type record struct {
+	Sources federation.SignalSources `json:"sources"`
+	Signal  federation.Signal        `json:"signal"`
+}
+
+// Config holds a Manager's dependencies. All fields are required.
+type Config struct {
+	Store   store.Store
+	Elector *leader.Elector
+	Holder  *federation.Holder
+	Region  string
+	Log     *slog.Logger
+}
+
+// Manager keeps State.SignalSources and State.Signal equal to the stored record. It is safe for
+// concurrent use.
+type Manager struct {
+	Follower *regionsignal.Follower
+	cfg      Config
+}
+
+// New returns a Manager that does nothing until its Task runs.
+func New(cfg Config) *Manager {
+	return &Manager{cfg: cfg, Follower: regionsignal.NewFollower(cfg.Holder, "leader", cfg.Log)}
+}
+
+// Task returns the leader's task. Its index fills the Holder before any task of a term runs.
+func (m *Manager) Task() leader.Task {
+	return leader.Task{
+		Index: func(*leader.Term) watchcache.Index { return &index{cfg: m.cfg} },
+		Run:   func(ctx context.Context, t *leader.Term) { m.Follower.Run(ctx, acceptor{m, t}) },
+	}
+}
+
+// index copies the record to the Holder.
+type index struct {
+	cfg     Config
+	pending *record
+}
+
+func (x *index) Load(documents []store.Document, _ uint64) {
+	x.pending = &record{}
+	for _, d := range documents {
+		x.decode(d)
+	}
+}
+
+func (x *index) Apply(c store.Commit) {
+	for _, change := range c.Changes {
+		x.decode(change.Document)
+	}
+}
+
+func (x *index) decode(d store.Document) {
+	if d.Key != recordKey {
+		return
+	}
+	x.pending = &record{}
+	if err := json.Unmarshal(d.Body, x.pending); err != nil && d.Body != nil {
+		x.cfg.Log.Error("cannot read the stored region signal; run `fairlead signal configure` again", "error", err)
+		x.pending = &record{}
+	}
+}
+
+func (x *index) Updated() {
+	if r := x.pending; r != nil {
+		x.pending = nil
+		x.cfg.Holder.Update(func(s *federation.State) { s.SignalSources, s.Signal = r.Sources, r.Signal })
+	}
+}
+
+// errSuperseded means that the record changed after the caller read it.
+var errSuperseded = errcode.New(errcode.Conflict, "repeat the command", "the signal or its sources have just changed")
+
+// replace commits next if the stored record is still the one in from, and waits until the Holder has it.
+func (m *Manager) replace(ctx context.Context, term *leader.Term, from *federation.State, next record) error {
+	d, err := m.cfg.Store.Get(ctx, recordKey)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	var current record
+	if json.Unmarshal(d.Body, &current) == nil && !(current.Signal.Equal(from.Signal) && reflect.DeepEqual(current.Sources, from.SignalSources)) {
+		return errSuperseded
+	}
+	var tx records.Tx
+	if tx.Put(recordKey.Kind, recordKey.Name, d.Version, next); tx.Err() != nil {
+		return tx.Err()
+	}
+	sequence, err := term.Apply(ctx, tx.Transaction)
+	if store.AsConflict(err) != nil {
+		return errSuperseded
+	} else if err != nil {
+		return err
+	}
+	return term.WaitIndexed(ctx, sequence)
+}
+
+// acceptor stores a signal before it takes effect, so that a later leader never has an older one.
+type acceptor struct {
+	m    *Manager
+	term *leader.Term
+}
+
+func (acceptor) Next(s *federation.State, readings []regionsignal.Reading) federation.Signal {
+	return regionsignal.Advance(s.Signal, readings)
+}
+
+func (a acceptor) Accept(ctx context.Context, from *federation.State, signal federation.Signal) error {
+	if signal.Equal(from.Signal) {
+		return nil
+	}
+	return a.m.replace(ctx, a.term, from, record{from.SignalSources, signal})
+}
+
+// Options modify Set and Remove.
+type Options struct{ Force, DryRun bool }
+
+// Result describes a change of sources.
+type Result struct {
+	Result   string // created, updated, unchanged or removed
+	Readings []regionsignal.Reading
+}
+
+// Set reads the sources, and stores them together with their signal. Unless o.Force is set, they must
+// provide a signal that covers this region and is not older than the accepted one.
+func (m *Manager) Set(ctx context.Context, sources federation.SignalSources, o Options) (Result, error) {
+	if err := regionsignal.Validate(sources); err != nil {
+		return Result{}, err
+	}
+	if !m.cfg.Elector.Leading() {
+		return Result{}, m.cfg.Elector.NotLeaderError()
+	}
+	readings := regionsignal.Read(ctx, sources)
+	term, state, err := m.current()
+	if err != nil {
+		return Result{}, err
+	}
+	r := Result{Result: "updated", Readings: regionsignal.Judge(readings, state.Signal)}
+	next := record{sources, regionsignal.Advance(state.Signal, readings)}
+	if err := m.check(r.Readings, state.Signal); err != nil && !o.Force {
+		return r, err
+	}
+	if next.Signal.Observed && sources.ARC == nil { // forced, and there is no document yet
+		next.Signal = cleared(next.Signal)
+	}
+	switch {
+	case reflect.DeepEqual(sources, state.SignalSources):
+		r.Result = "unchanged"
+		return r, nil
+	case !state.SignalSources.Enabled():
+		r.Result = "created"
+	}
+	if o.DryRun {
+		return r, nil
+	}
+	return r, m.replace(ctx, term, state, next)
+}
+
+func (m *Manager) check(readings []regionsignal.Reading, accepted federation.Signal) error {
+	d, found := regionsignal.Newest(readings)
+	switch {
+	case !found && slices.ContainsFunc(readings, func(r regionsignal.Reading) bool { return r.Document.Signal.Sequence > 0 }):
+		return errcode.New(errcode.Conflict, "run `fairlead signal publish KEY --adopt` first",
+			"the documents do not follow sequence %d, which this region has accepted: %s", accepted.Sequence, regionsignal.Describe(readings))
+	case !found:
+		return errcode.New(errcode.Invalid, "run `fairlead signal publish` or turn the routing controls on, and check that the control plane can read them; or add --force",
+			"the sources provide no usable signal: %s", regionsignal.Describe(readings))
+	case !slices.Contains(d.Regions, m.cfg.Region):
+		return errcode.New(errcode.Invalid, "add this region to the key file and publish it, or give it a routing control",
+			"the signal covers %s, but this region is %s", strings.Join(d.Regions, ", "), m.cfg.Region)
+	}
+	return nil
+}
+
+// Remove stops reading the signal. Unless o.Force is set, no region may be off.
+func (m *Manager) Remove(ctx context.Context, o Options) (Result, error) {
+	term, state, err := m.current()
+	switch {
+	case err != nil:
+		return Result{}, err
+	case !state.SignalSources.Enabled():
+		return Result{Result: "unchanged"}, nil
+	}
+	if off := regionsignal.OffRegions(state.Signal); len(off) > 0 && !o.Force {
+		return Result{}, errcode.New(errcode.Conflict, "restore the region first, or add --force to turn it on here",
+			"cannot remove the signal while it turns off %s", strings.Join(off, ", "))
+	}
+	if !o.DryRun {
+		err = m.replace(ctx, term, state, record{Signal: cleared(state.Signal)})
+	}
+	return Result{Result: "removed"}, err
+}
+
+// cleared returns a successor of s that evacuates nothing.
+func cleared(s federation.Signal) federation.Signal {
+	if len(s.Regions) == 0 && !s.Observed {
+		return s
+	}
+	return federation.Signal{Sequence: s.Sequence + 1}
+}
+
+func (m *Manager) current() (*leader.Term, *federation.State, error) {
+	term := m.cfg.Elector.Term()
+	if term == nil {
+		return nil, nil, m.cfg.Elector.NotLeaderError()
+	}
+	state, _ := m.cfg.Holder.Get()
+	return term, state, nil
+}
+
+// Status returns the leader's state and latest readings.
+func (m *Manager) Status() (*federation.State, []regionsignal.Reading, error) {
+	_, state, err := m.current()
+	return state, m.Follower.Status().Readings, err
+}
+
+// Alerts reports the locations that the leader ignores. m may be nil.
+func (m *Manager) Alerts() []alert.Alert {
+	if m == nil {
+		return nil
+	}
+	var out alert.List
+	status := m.Follower.Status()
+	for _, r := range status.Readings {
+		switch regionsignal.ProblemOf(r.Err) {
+		case "":
+		case regionsignal.Unreadable, regionsignal.Missing, regionsignal.Stale:
+			out.Add("SignalLocationFailing", "The region signal at {location} is not usable: {error}. Run `fairlead signal show`.", r.Location, r.Err)
+		default:
+			out.Add("SignalRejected", "The region signal at {location} was rejected: {error}. Run `fairlead signal show`.", r.Location, r.Err)
+		}
+	}
+	state, _ := m.cfg.Holder.Get()
+	if len(out) >= max(len(state.SignalSources.Locations), 1) {
+		out.Add("SignalUnavailable", "No location provides the region signal, so a failover may not reach this region. Sequence {sequence} stays in effect.", state.Signal.Sequence)
+	} else if status.AcceptErr != nil {
+		out.Add("SignalUnavailable", "The latest region signal cannot be stored, so only gateways follow it: {error}", status.AcceptErr)
+	}
+	return out
+}
