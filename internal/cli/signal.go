@@ -1,0 +1,300 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"os/user"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
+	"github.com/fairlead-platform/fairlead/internal/model/federation"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type signalCmd struct {
+	Keygen    signalKeygenCmd    `cmd:"" help:"Create a signing key, in a file that also lists the regions and locations."`
+	Publish   signalPublishCmd   `cmd:"" help:"Write the first document, or sign the current signal again."`
+	Configure signalConfigureCmd `cmd:"" help:"Set or remove the documents or routing controls that this region follows."`
+	Show      signalShowCmd      `cmd:"" help:"Show the signal and its locations; exit 1 if one of them is not usable."`
+}
+
+type signalKeygenCmd struct {
+	File      string   `arg:"" noun:"file" help:"Key file to create. A copy without secrets gets the suffix .pub."`
+	Regions   []string `name:"regions" placeholder:"NAME" help:"All regions, separated by commas."`
+	Locations []string `name:"location" sep:"none" placeholder:"URL" help:"Where regions read the document: an https, http or s3 URL, or an absolute path. Repeatable."`
+	WriteTo   []string `name:"write-to" sep:"none" placeholder:"URL" help:"Where commands write the document, if not to the locations. May include USER:PASSWORD@. Repeatable."`
+	From      string   `name:"from" placeholder:"FILE" help:"Continue the signal of this key file or public copy: keep its settings and trust its keys."`
+	Revoke    bool     `name:"revoke" help:"With --from, trust only the new key."`
+}
+
+func (cmd *signalKeygenCmd) Run(c *invocation) (err error) {
+	key := &regionsignal.KeyFile{SignalSources: federation.SignalSources{Federation: strings.ToLower(rand.Text())}}
+	if cmd.From != "" {
+		if key, err = regionsignal.LoadKeyFile(cmd.From); err != nil {
+			return err
+		}
+	} else if cmd.Revoke {
+		return errcode.New(errcode.Invalid, "name the previous key file or its public copy", "--revoke needs --from")
+	}
+	if cmd.Revoke {
+		key.PublicKeys = nil
+	}
+	if cmd.Regions != nil {
+		key.Regions = cmd.Regions
+	}
+	if cmd.Locations != nil {
+		key.Locations, key.WriteTo = cmd.Locations, nil
+	}
+	if cmd.WriteTo != nil {
+		key.WriteTo = cmd.WriteTo
+	}
+	key.Generate()
+	if err := key.Create(cmd.File); err != nil {
+		return err
+	}
+	public := cmd.File + regionsignal.PublicSuffix
+	if !c.out.isTable() {
+		return c.out.printValue(map[string]string{"keyFile": cmd.File, "publicFile": public, "federation": key.Federation})
+	}
+	c.out.line("Created %s and %s. Keep the key where operators can reach it during any outage.", cmd.File, public)
+	switch {
+	case cmd.From == "":
+		c.out.line("Next, run `fairlead signal publish %s`, then `fairlead signal configure %s` in each region.", cmd.File, public)
+	case cmd.Revoke:
+		c.out.line("Next, run `fairlead signal publish %s --adopt`, then `fairlead signal configure %s` in each region.", cmd.File, public)
+	default:
+		c.out.line("Next, run `fairlead signal configure %s` in each region, then `fairlead signal publish %s`.", public, cmd.File)
+	}
+	return nil
+}
+
+type signalPublishCmd struct {
+	File  string `arg:"" noun:"file" help:"Key file."`
+	Adopt bool   `name:"adopt" help:"Continue from the signal that the control plane has accepted, unless a document is newer."`
+	After uint64 `name:"after" placeholder:"N" help:"Use a sequence above N."`
+}
+
+func (cmd *signalPublishCmd) Run(c *invocation) error {
+	w, err := regionsignal.OpenWriter(cmd.File)
+	if err != nil {
+		return err
+	}
+	o := regionsignal.PublishOptions{After: cmd.After}
+	if cmd.Adopt {
+		accepted, err := fetchRegionSignal(c)
+		if err != nil {
+			return err
+		}
+		o.Adopted = new(regionsignal.SignalFromProto(accepted))
+	}
+	result, err := w.Publish(c.ctx, o)
+	return printSignalWrite(c, result, err)
+}
+
+func fetchRegionSignal(c *invocation) (*fairleadv1.GetRegionSignalResponse, error) {
+	cl, err := c.dial()
+	if err != nil {
+		return nil, err
+	}
+	defer cl.close()
+	resp, err := cl.signals.GetRegionSignal(c.ctx, connect.NewRequest(&fairleadv1.GetRegionSignalRequest{}))
+	if err != nil {
+		return nil, apiError(err)
+	}
+	return resp.Msg, nil
+}
+
+// writeRegionSignal turns a region off or on in the signed signal, without contacting a control plane.
+func writeRegionSignal(c *invocation, keyFile, region string, entry federation.RegionSignal) error {
+	w, err := regionsignal.OpenWriter(keyFile)
+	if err != nil {
+		return err
+	}
+	var result regionsignal.Result
+	if entry.Off {
+		entry.Actor = localActor()
+		result, err = w.TurnOff(c.ctx, region, entry)
+	} else {
+		result, err = w.TurnOn(c.ctx, region)
+	}
+	return printSignalWrite(c, result, err)
+}
+
+// localActor returns USER@HOST. Only the key is authenticated, not this name.
+func localActor() string {
+	name := "unknown"
+	if u, err := user.Current(); err == nil {
+		name = u.Username
+	}
+	host, _ := os.Hostname()
+	return name + "@" + cmp.Or(host, "unknown")
+}
+
+// printSignalWrite prints the outcome at each location, and returns err.
+func printSignalWrite(c *invocation, r regionsignal.Result, err error) error {
+	if len(r.Writes) == 0 {
+		return err
+	}
+	type location struct {
+		Location string `json:"location"`
+		Written  bool   `json:"written"`
+		Error    string `json:"error,omitempty"`
+	}
+	var locations []location
+	var rows [][]string
+	written := 0
+	for _, w := range r.Writes {
+		l, text := location{Location: w.Location, Written: w.Err == nil}, "written"
+		if l.Written {
+			written++
+		} else {
+			l.Error, text = w.Err.Error(), "failed: "+sanitize(w.Err.Error())
+		}
+		locations, rows = append(locations, l), append(rows, []string{w.Location, text})
+	}
+	signal := r.Document.Signal
+	if c.out.isTable() {
+		if err == nil {
+			c.out.line("Signal %d%s is at %d of %d locations. %s", signal.Sequence, map[bool]string{false: " (unchanged)"}[r.Changed],
+				written, len(rows), offRegionsText(regionsignal.OffRegions(signal)))
+		}
+		c.out.printTable("LOCATION RESULT", rows)
+	} else {
+		err = cmp.Or(err, c.out.printValue(map[string]any{"signal": signal, "changed": r.Changed, "locations": locations}))
+	}
+	if err == nil && written < len(rows) {
+		fmt.Fprintln(c.env.Stderr, "fairlead: warning: only regions that can read a written location follow this signal; repeat the command to update the others")
+		if 2*written <= len(rows) {
+			fmt.Fprintln(c.env.Stderr, "  A failed location may hold a newer signal, which regions would keep. Check that traffic moves.")
+		}
+	}
+	return err
+}
+
+func offRegionsText(off []string) string {
+	if len(off) == 0 {
+		return "Every region is on."
+	}
+	return "Off: " + sanitize(strings.Join(off, ", ")) + "."
+}
+
+type signalConfigureCmd struct {
+	File         string            `arg:"" optional:"" noun:"file" help:"Public copy of the key file."`
+	ARCControls  map[string]string `name:"arc-control" placeholder:"REGION=ARN" help:"Follow Route 53 ARC instead: a region's routing control. Repeat for every region."`
+	ARCEndpoints map[string]string `name:"arc-endpoint" placeholder:"AWS_REGION=URL" help:"An endpoint of the ARC cluster. Repeatable."`
+	RoleARN      string            `name:"role-arn" placeholder:"ARN" help:"IAM role to assume for reading the routing controls."`
+	Automatic    bool              `name:"automatic" help:"A program operates the routing controls, so a shift-back needs no confirmation."`
+	Remove       bool              `name:"remove" help:"Stop following the signal."`
+	Force        bool              `name:"force" help:"Store sources that provide no usable signal, or remove them although a region is off."`
+	DryRun       bool              `name:"dry-run" help:"Check the sources, and change nothing."`
+}
+
+func (cmd *signalConfigureCmd) request() (*fairleadv1.SetSignalSourcesRequest, error) {
+	req := &fairleadv1.SetSignalSourcesRequest{Remove: cmd.Remove, Force: cmd.Force, DryRun: cmd.DryRun}
+	switch arc := len(cmd.ARCControls)+len(cmd.ARCEndpoints) > 0 || cmd.RoleARN != "" || cmd.Automatic; {
+	case cmd.Remove && !arc && cmd.File == "":
+	case arc && !cmd.Remove && cmd.File == "":
+		req.Spec = &fairleadv1.SignalSourcesSpec{Arc: &fairleadv1.RoutingControls{
+			Controls: cmd.ARCControls, Endpoints: cmd.ARCEndpoints, RoleArn: cmd.RoleARN, Automatic: cmd.Automatic,
+		}}
+	case cmd.File != "" && !arc && !cmd.Remove:
+		key, err := regionsignal.LoadKeyFile(cmd.File)
+		if err != nil {
+			return nil, err
+		}
+		req.Spec = regionsignal.SourcesProto(key.SignalSources)
+	default:
+		return nil, errcode.New(errcode.Invalid, "see `fairlead signal configure --help`", "give exactly one of a key file, routing controls and --remove")
+	}
+	return req, nil
+}
+
+func (cmd *signalConfigureCmd) Run(c *invocation, cl *client) error {
+	req, err := cmd.request()
+	if err != nil {
+		return err
+	}
+	return callAndPrint(c, cl.signals.SetSignalSources, req, func(m *fairleadv1.SetSignalSourcesResponse) {
+		c.out.line("Signal sources %s%s.", m.GetResult(), map[bool]string{true: " (dry run)"}[cmd.DryRun])
+		printSignalLocations(c.out, m.GetLocations())
+	})
+}
+
+type signalShowCmd struct {
+	File string `arg:"" optional:"" noun:"file" help:"Read the locations in this key file or public copy from here, without a control plane. Default: ask the leader."`
+}
+
+func (cmd *signalShowCmd) Run(c *invocation) error {
+	m, err := cmd.read(c)
+	if err != nil {
+		return err
+	}
+	err = printMessage(c.out, m, func(m *fairleadv1.GetRegionSignalResponse) {
+		off := offRegionsText(regionsignal.OffRegions(regionsignal.SignalFromProto(m)))
+		switch {
+		case m.GetSpec() == nil:
+			c.out.line("This region follows no signal. To set one, run `fairlead signal configure`.")
+		case m.GetSequence() == 0:
+			c.out.line("No valid signal has been read.")
+		case cmd.File == "":
+			c.out.line("The leader has accepted signal %d. %s", m.GetSequence(), off)
+		default:
+			c.out.line("The newest document is signal %d. %s", m.GetSequence(), off)
+		}
+		var rows [][]string
+		for _, r := range m.GetRegions() {
+			if r.GetOff() {
+				rows = append(rows, []string{r.GetName(), fmt.Sprint(r.GetOffSequence()), yesNo(r.GetAutomatic()), orDash(r.GetActor()), orDash(r.GetReason())})
+			}
+		}
+		if len(rows) > 0 {
+			c.out.printTable("REGION OFF-SINCE AUTOMATIC BY REASON", rows)
+			c.out.line("")
+		}
+		printSignalLocations(c.out, m.GetLocations())
+	})
+	if err == nil && slices.ContainsFunc(m.GetLocations(), func(l *fairleadv1.SignalLocation) bool { return l.GetProblem() != "" }) {
+		return exitError{ExitFailed}
+	}
+	return err
+}
+
+func (cmd *signalShowCmd) read(c *invocation) (*fairleadv1.GetRegionSignalResponse, error) {
+	if cmd.File == "" {
+		m, err := fetchRegionSignal(c)
+		if isUnreachable(err) {
+			err = &unreachableError{errcode.New(errcode.Unavailable, "to read the locations without a control plane, run `fairlead signal show KEY.pub`", "%v", err)}
+		}
+		return m, err
+	}
+	key, err := regionsignal.LoadKeyFile(cmd.File)
+	if err != nil {
+		return nil, err
+	}
+	readings := regionsignal.Read(c.ctx, key.SignalSources)
+	newest, _ := regionsignal.Newest(readings)
+	return regionsignal.StatusProto(key.SignalSources, newest.Signal, readings), nil
+}
+
+func printSignalLocations(p *printer, locations []*fairleadv1.SignalLocation) {
+	var rows [][]string
+	for _, l := range locations {
+		sequence, status := "-", "ok"
+		if l.GetSequence() > 0 {
+			sequence = fmt.Sprint(l.GetSequence())
+		}
+		if l.GetProblem() != "" {
+			status = l.GetProblem() + ": " + l.GetMessage()
+		}
+		rows = append(rows, []string{l.GetLocation(), sequence, status})
+	}
+	if len(rows) > 0 {
+		p.printTable("LOCATION SEQUENCE STATUS", rows)
+	}
+}
