@@ -50,6 +50,7 @@ type client struct {
 	identity fairleadv1connect.IdentityServiceClient
 	bindings fairleadv1connect.BindingAPIServiceClient
 	ca       fairleadv1connect.CAAPIServiceClient
+	signals  fairleadv1connect.SignalAPIServiceClient
 	resolve  fairleadv1connect.ResolveServiceClient
 	users    fairleadv1connect.UserAPIServiceClient
 	login    fairleadv1connect.LoginServiceClient
@@ -153,6 +154,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
 		bindings:                  fairleadv1connect.NewBindingAPIServiceClient(hc, baseURL),
 		ca:                        fairleadv1connect.NewCAAPIServiceClient(hc, baseURL),
+		signals:                   fairleadv1connect.NewSignalAPIServiceClient(hc, baseURL),
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),

@@ -31,6 +31,7 @@ var userAccess = []struct {
 	{"viewer", "cluster", `
 		ListProbers DiffRuntime GetDrill ListSources ListSinks ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
+	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService
 		RetryService PauseService ResumeService DeleteRevision SetContract SetPolicy Expose Unexpose Register
@@ -44,7 +45,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
-		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers
+		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken
 		SetOIDCProvider GetOIDCProvider DeleteOIDCProvider SetOIDCGroup`},

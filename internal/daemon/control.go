@@ -45,6 +45,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -73,6 +74,7 @@ type controlRole struct {
 	sources     *orchestrator.Manager
 	views       *viewstream.Server
 	sinks       *sinks.Manager
+	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API

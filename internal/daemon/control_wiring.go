@@ -51,6 +51,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/population"
 	"github.com/fairlead-platform/fairlead/internal/server/proberrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 	"github.com/fairlead-platform/fairlead/internal/server/status"
@@ -147,6 +148,10 @@ func (c *controlRole) wireComponents() {
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		ExclusiveStore: !c.hasSharedStore(), OnChange: c.onLeadershipChange, Logger: deploy.Logger,
 	})
+	c.signals = signals.New(signals.Config{
+		Store: c.store, Elector: c.elector, Holder: &c.federation, Region: c.opts.Region, Log: c.p.log.With("component", "signal"),
+	})
+	c.p.ops.Registry().MustRegister(c.signals.Follower)
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	deploy.Backlog = c.queues.Backlog
 	c.deploy = controller.New(c.elector, deploy)
@@ -160,6 +165,7 @@ func (c *controlRole) wireComponents() {
 	})
 	gateways := standby.GatewayLister{Leading: c.elector.Leading, LiveStates: c.gateways.States, Store: c.store, Log: c.p.log}
 	leaderStatus := status.Reader{Audit: c.auditLog.Sealer, GatewayStates: c.gateways.States, Elector: c.elector, Controller: c.deploy, Jobs: c.jobs, Queues: c.queues, Store: c.store, Discovery: c.discovery, Sources: c.sources, Sinks: c.sinks, Rotation: c.rotation}
+	leaderStatus.Signals = c.signals
 	c.alerts = alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.opts.Region, Log: c.p.log.With("component", "alerts"),
 		Observe: func() ([]alerting.Alert, bool) { return leaderStatus.Observe(c.api.Enrollment.Alerts()...) },
@@ -174,6 +180,7 @@ func (c *controlRole) wireComponents() {
 		Alerts:   c.alerts,
 		Sources:  c.sources,
 		Sinks:    c.sinks,
+		Signals:  c.signals,
 		Address:  advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Rotation: c.rotation,
 		Unlisted: &c.unlisted, AllowedCallers: c.discovery.AllowedCallers,

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/acme"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/listener"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/regionsignal"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/model/federation"
@@ -48,10 +49,13 @@ type gatewayRole struct {
 
 	revocations    revocationWatcher
 	revocationTask *task
+	signalTask     *task
 	accessLog      accessLog
 
 	acmeConn    acme.LeaderConn
 	httpsReport func() *routing.HTTPSReport // nil without HTTPS
+
+	followSignal func(context.Context) error
 }
 
 type gatewayConfig struct {
@@ -145,9 +149,21 @@ func openGateway(p *process, cfg gatewayConfig) (_ *gatewayRole, err error) {
 	g.revocations = revocationWatcher{
 		list: revoked, keys: g.keys, servers: cfg.Servers, log: p.log, evictHost: g.gateway.EvictHost,
 	}
+	g.openSignal(filepath.Join(dir, "signal"))
 	g.registerAgeMetrics()
 	p.ops.AddCheck("routes of gateway "+cfg.Name, g.checkReady)
 	return g, nil
+}
+
+// openSignal loads the region signal that the gateway last accepted from path, and prepares to follow it.
+func (g *gatewayRole) openSignal(path string) {
+	log := g.p.log.With("component", "signal")
+	acceptor, follower := regionsignal.OpenGatewayAcceptor(&g.federation, path, log), regionsignal.NewFollower(&g.federation, "gateway", log)
+	g.p.ops.Registry().MustRegister(follower)
+	g.followSignal = func(ctx context.Context) error {
+		follower.Run(ctx, acceptor)
+		return nil
+	}
 }
 
 // checkReady succeeds if the gateway has a route table, which may be a cached one.
@@ -214,6 +230,7 @@ func dialOptions(keys *identity.Keystore, serverRoles ...identity.Role) []grpc.D
 // serve starts proxying from cached state and subscribes to updates.
 func (g *gatewayRole) serve(ctx context.Context) {
 	g.revocationTask = startTask(ctx, g.revocations.run)
+	g.signalTask = startTask(ctx, g.followSignal)
 	g.serveTask = startTask(ctx, g.gateway.Run)
 	g.routeTask = startTask(ctx, g.routes.Run)
 	g.viewTask = startTask(ctx, g.views.Run)
@@ -237,7 +254,7 @@ func (g *gatewayRole) stop(deregister bool) error {
 			g.p.log.Warn("cannot notify the control plane that this gateway is stopping; if it will not be restarted, run `fairlead gateways retire NAME`", "error", gerr)
 		}
 	}
-	return errors.Join(err, g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
+	return errors.Join(err, g.signalTask.stop(), g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
 }
 
 // Gateway runs a gateway until ctx is done.

@@ -78,6 +78,10 @@ var classes = map[alert.Reason]class{
 	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
 
+	"SignalUnavailable":     {Warning, 30 * time.Second, "", "region-signal"},
+	"SignalRejected":        {Warning, 0, "location", "region-signal"},
+	"SignalLocationFailing": {Warning, 5 * time.Minute, "location", "region-signal"},
+
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
 	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
 	"ProberSuspect":         {Warning, time.Minute, "prober", "health-is-not-observed"},

@@ -45,6 +45,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/users"
 	"github.com/fairlead-platform/fairlead/view"
@@ -108,6 +109,8 @@ type Config struct {
 	OnDenied func(err error)
 	// Unlisted, if set, holds the lookups that default deny affects.
 	Unlisted *defaultaccess.Observer
+	// Signals follows the region signal.
+	Signals *signals.Manager
 	// AllowedCallers, if set, returns the list of callers that applies to a name without a view.
 	AllowedCallers func(service string) (list []string, loaded bool)
 	Diagnostics    Diagnostics
@@ -214,6 +217,7 @@ type API struct {
 	exposures *exposureAPI
 	sources   *sourceAPI
 	sinks     *sinkAPI
+	signals   *signalAPI
 	alerts    *alertAPI
 	admin     *adminAPI
 	discovery *discoveryAPI
@@ -269,6 +273,7 @@ func New(c Config) *API {
 	}
 	a.sources = &sourceAPI{c.Sources}
 	a.sinks = &sinkAPI{c.Sinks}
+	a.signals = &signalAPI{c.Signals}
 	a.Overrides = overrides.New(c.Store, reader, c.Discovery)
 	a.alerts = &alertAPI{c.Alerts, health}
 	if c.AuditLog == nil {
@@ -328,6 +333,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewSourceAPIServiceHandler(a.sources, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(a.audit, opts...))
 	mux.Handle(fairleadv1connect.NewSinkAPIServiceHandler(a.sinks, opts...))
+	mux.Handle(fairleadv1connect.NewSignalAPIServiceHandler(a.signals, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(a.alerts, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))

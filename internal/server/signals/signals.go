@@ -166,11 +166,14 @@ func (m *Manager) Set(ctx context.Context, sources federation.SignalSources, o O
 	if err := m.check(r.Readings, state.Signal); err != nil && !o.Force {
 		return r, err
 	}
+	if d, _ := regionsignal.Newest(readings); o.Force && d.Signal.Sequence > next.Signal.Sequence {
+		next.Signal = d.Signal // however far ahead
+	}
 	if next.Signal.Observed && sources.ARC == nil { // forced, and there is no document yet
 		next.Signal = cleared(next.Signal)
 	}
 	switch {
-	case reflect.DeepEqual(sources, state.SignalSources):
+	case reflect.DeepEqual(sources, state.SignalSources) && (!o.Force || next.Signal.Equal(state.Signal)):
 		r.Result = "unchanged"
 		return r, nil
 	case !state.SignalSources.Enabled():

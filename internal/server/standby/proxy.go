@@ -108,6 +108,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.SinkAPIServiceSetSinkProcedure:              false,
 	fairleadv1connect.SinkAPIServiceDeleteSinkProcedure:           false,
 	fairleadv1connect.SinkAPIServiceListSinksProcedure:            false,
+	fairleadv1connect.SignalAPIServiceSetSignalSourcesProcedure:   false,
+	fairleadv1connect.SignalAPIServiceGetRegionSignalProcedure:    false,
 	fairleadv1connect.AlertAPIServiceListAlertsProcedure:          false,
 	fairleadv1connect.AlertAPIServiceSetAlertReceiverProcedure:    false,
 	fairleadv1connect.AlertAPIServiceDeleteAlertReceiverProcedure: false,

@@ -163,6 +163,9 @@ var rules = map[string]Rule{
 	"SinkAPIService/DeleteSink": writeCluster(ConfigureCluster),
 	"SinkAPIService/ListSinks":  readCluster(ReadCluster),
 
+	"SignalAPIService/SetSignalSources": writeCluster(ConfigureCluster),
+	"SignalAPIService/GetRegionSignal":  readCluster(ReadCluster),
+
 	"AlertAPIService/ListAlerts":          {Permission: ReadServices, Scope: FilteredScope, Field: "service"},
 	"AlertAPIService/SetAlertReceiver":    writeCluster(ConfigureCluster),
 	"AlertAPIService/DeleteAlertReceiver": writeCluster(ConfigureCluster),
