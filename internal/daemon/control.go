@@ -46,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
+	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
@@ -75,6 +76,7 @@ type controlRole struct {
 	views       *viewstream.Server
 	sinks       *sinks.Manager
 	peering     *peering.Manager
+	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server
 	api         *api.API

@@ -40,6 +40,8 @@ var classes = map[alert.Reason]class{
 	"GuardTripped":          {Critical, 30 * time.Second, "", "fraction-guard-tripped"},
 	"HighErrorRate":         {Critical, 30 * time.Second, "", "requests-are-failing"},
 	"ClientsFailing":        {Warning, time.Minute, "", "requests-are-failing"},
+	"SpillingToRegion":      {Warning, 30 * time.Second, "", "spilling-to-another-region"},
+	"FailoverUnavailable":   {Warning, 5 * time.Minute, "", "spilling-to-another-region"},
 	"MTLSHandshakeFailed":   {Warning, 2 * time.Minute, "gateway", "requests-are-failing"},
 	"InstanceQuarantined":   {Warning, 0, "instance", "instance-quarantined"},
 	"HealthUnknown":         {Warning, time.Minute, "", "health-is-not-observed"},
@@ -79,6 +81,10 @@ var classes = map[alert.Reason]class{
 	"CAExpiring":         {Warning, 0, "", "identity-certificate"},
 	"CARotationStuck":    {Warning, 0, "", "identity-certificate"},
 	"IdentityNotRenewed": {Warning, 0, "", "identity-certificate"},
+
+	"SignalUnavailable":     {Warning, 30 * time.Second, "", "region-signal"},
+	"SignalRejected":        {Warning, 0, "location", "region-signal"},
+	"SignalLocationFailing": {Warning, 5 * time.Minute, "location", "region-signal"},
 
 	"AllProbersUnreachable": {Critical, time.Minute, "", "health-is-not-observed"},
 	"ProberUnreachable":     {Warning, time.Minute, "prober", "health-is-not-observed"},
