@@ -49,6 +49,7 @@ var benchmarks = []benchmark{
 	{"dns", "DNS throughput compared with CoreDNS", benchDNS},
 	{"agent", "memory and idle CPU of an agent at regional scale", benchAgent},
 	{"xds", "withdrawal latency to Envoy through a relay and an agent", benchXDS},
+	{"regions", "evacuation, replication and the signal between two regions", benchRegions},
 	{"kubewithdraw", "an EndpointSlice change to a client's acknowledgement", benchKubeWithdrawal},
 	{"kubesync", "initial sync of a Kubernetes cluster compared with an informer", benchKubeSync},
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},

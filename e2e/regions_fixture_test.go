@@ -37,9 +37,9 @@ type world struct {
 // region is a control plane, a gateway, a host and an agent, as separate processes.
 type region struct {
 	*fixture
-	name, ip                        string
+	name, ip                      string
 	control, gateway, host, agent *process
-	controlArgs                     []string
+	controlArgs                   []string
 }
 
 // hubIP is an address of the test's namespace.

@@ -37,6 +37,7 @@ type client struct {
 	fairleadv1connect.ExposureAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
 	fairleadv1connect.OverrideAPIServiceClient
+	fairleadv1connect.PeerDiffAPIServiceClient
 	fairleadv1connect.SourceAPIServiceClient
 	fairleadv1connect.CallerAPIServiceClient
 	fairleadv1connect.SinkAPIServiceClient
@@ -144,6 +145,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
 		ExposureAPIServiceClient:  fairleadv1connect.NewExposureAPIServiceClient(hc, baseURL),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
+		PeerDiffAPIServiceClient:  fairleadv1connect.NewPeerDiffAPIServiceClient(hc, baseURL),
 		OverrideAPIServiceClient:  fairleadv1connect.NewOverrideAPIServiceClient(hc, baseURL),
 		SourceAPIServiceClient:    fairleadv1connect.NewSourceAPIServiceClient(hc, baseURL),
 		CallerAPIServiceClient:    fairleadv1connect.NewCallerAPIServiceClient(hc, baseURL),

@@ -17,6 +17,9 @@ type peerCmd struct {
 	Add    peerAddCmd    `cmd:"" help:"Peer with the region that created a token."`
 	List   peerListCmd   `cmd:"" help:"List peers and the age of their state."`
 	Remove peerRemoveCmd `cmd:"" help:"Stop trusting a peer, and delete its views and the exports to it."`
+
+	Diff      peerDiffCmd      `cmd:"" help:"List the exports, policies and evacuations that differ from a peer's; exit 1 if there are any."`
+	Reconcile peerReconcileCmd `cmd:"" help:"Resolve a difference by choosing the local or the peer's value."`
 }
 
 type peerTokenCmd struct {

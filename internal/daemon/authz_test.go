@@ -40,7 +40,7 @@ var rpcAccess = []struct {
 		SetSource DeleteSource ListSources SetServiceSources
 		DeployJob GetJob ListJobs SuspendJob DeleteJob RunJob GetRun ListRuns CancelRun StreamRunLogs
 		SetSink DeleteSink ListSinks
-		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService
+		CreatePeerToken AddPeer ListPeers RemovePeer SetExport DeleteExport ListExports ResolvePeerService DiffPeer ReconcilePeer
 		CreateQueue UpdateQueue GetQueue ListQueues DeleteQueue PublishTasks ListQueueTasks RequeueTasks PurgeQueue
 		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
 		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill

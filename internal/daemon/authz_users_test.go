@@ -29,7 +29,7 @@ var userAccess = []struct {
 		ListServices ListJobs ListSecrets ListQueues ListStaticServices ListExposures ListExports GetInfo
 		WhoAmI Logout GetTrustBundle`},
 	{"viewer", "cluster", `
-		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers ListGateways ListHosts ListIdentities
+		ListProbers DiffRuntime GetDrill ListSources ListSinks ListPeers DiffPeer ListGateways ListHosts ListIdentities
 		ListBindings GetDefaultAccess`},
 	{"viewer", "cluster", `GetRegionSignal`},
 	{"deployer", "object", `
@@ -46,7 +46,7 @@ var userAccess = []struct {
 		VerifyAuditLog`},
 	{"admin", "cluster", `
 		SetSource DeleteSource SetServiceSources SetSink DeleteSink SetDefaultAccess
-		CreatePeerToken AddPeer RemovePeer
+		CreatePeerToken AddPeer RemovePeer ReconcilePeer
 		SetAlertReceiver DeleteAlertReceiver TestAlertReceiver ListAlertReceivers SetSignalSources
 		CreateToken IssueCaller RevokeIdentity SetBinding DeleteBinding GetCAStatus RotateCA RetireCA
 		CreateUser UpdateUser DeleteUser ListUsers CreateUserToken RevokeUserToken

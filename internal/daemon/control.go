@@ -44,6 +44,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/region"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
@@ -76,6 +77,7 @@ type controlRole struct {
 	views       *viewstream.Server
 	sinks       *sinks.Manager
 	peering     *peering.Manager
+	peerDiff    *peerdiff.Reconciler
 	signals     *signals.Manager
 	alerts      *alerting.Manager
 	ingest      *ingest.Server

@@ -3,23 +3,32 @@ package daemon
 import (
 	"context"
 	"net"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 )
 
 // wirePeering creates the component that connects this region to its peers.
 func (c *controlRole) wirePeering(views *viewwatch.Watch) {
+	c.peerDiff = &peerdiff.Reconciler{Region: c.opts.Region, Store: c.store, State: &c.federation}
 	c.peering = peering.New(peering.Config{
 		Store: c.store, SharedStore: c.hasSharedStore(), Region: c.opts.Region, Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
 		Credential: c.keys, Revoked: c.revoked, State: &c.federation, Views: views,
 		HealthyPercent: func(service string) int { return c.discovery.HealthyPercent(service) },
 		Gateways:       func() []string { return c.deploy.State().GatewayListeners().Peer },
 		Audit:          c.audit, Log: c.p.log.With("component", "peering"),
+		Declarations: func(peer string) map[string]string {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			d, _ := c.peerDiff.Declarations(ctx, peer) // after an error, the peer keeps its last copy
+			return d
+		},
 	})
-	c.p.ops.Registry().MustRegister(c.peering.Collector())
+	c.p.ops.Registry().MustRegister(c.peering.Collector(), c.peerDiff)
 }
 
 // splitAPIPort divides the API's connections between the cluster's internal gRPC streams and the operator

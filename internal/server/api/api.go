@@ -46,6 +46,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/defaultaccess"
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/server/overrides"
+	"github.com/fairlead-platform/fairlead/internal/server/peerdiff"
 	"github.com/fairlead-platform/fairlead/internal/server/peering"
 	"github.com/fairlead-platform/fairlead/internal/server/signals"
 	"github.com/fairlead-platform/fairlead/internal/server/sinks"
@@ -107,6 +108,8 @@ type Config struct {
 	Rotation *carotation.Manager
 	// Peering manages peers and exports. If it is nil, PeeringAPIService is not served.
 	Peering *peering.Manager
+	// PeerDiff compares the region with its peers. If it is nil, PeerDiffAPIService is not served.
+	PeerDiff *peerdiff.Reconciler
 	// Revocations lists the revoked identities. If it is nil, an in-memory list is used.
 	Revocations *identity.RevocationList
 	// OnDenied, if set, is called for each request that a service's policy denies.
@@ -224,6 +227,7 @@ type API struct {
 	sources   *sourceAPI
 	sinks     *sinkAPI
 	peering   *peering.Manager
+	peerDiff  peerDiffAPI
 	signals   *signalAPI
 	alerts    *alertAPI
 	admin     *adminAPI
@@ -308,6 +312,7 @@ func New(c Config) *API {
 		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills, failover: failover,
 	}
+	a.peerDiff = peerDiffAPI{c.PeerDiff, regionEditor{c.Peering, c.Evacuations, a.discovery}}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	if a.rotation = c.Rotation; a.rotation != nil {
 		a.Enrollment.SyncCA = a.rotation.Sync
@@ -347,6 +352,9 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
+	if a.peerDiff.reconciler != nil {
+		mux.Handle(fairleadv1connect.NewPeerDiffAPIServiceHandler(&a.peerDiff, opts...))
+	}
 	if a.peering != nil {
 		mux.Handle(fairleadv1connect.NewPeeringAPIServiceHandler(peeringAPI{a.peering}, opts...))
 	}

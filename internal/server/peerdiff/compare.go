@@ -26,7 +26,7 @@ type Declarations = map[string]string
 // Values of a Difference.
 const (
 	exported, notExported = "exported", "not exported"
-	imported = "in the failover list"
+	imported              = "in the failover list"
 	evacuated, serving    = "evacuated", "serving"
 	alsoEvacuated         = "also evacuated"
 )

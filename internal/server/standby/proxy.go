@@ -148,6 +148,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.PeeringAPIServiceRemovePeerProcedure:         false,
 	fairleadv1connect.PeeringAPIServiceSetExportProcedure:          false,
 	fairleadv1connect.PeeringAPIServiceDeleteExportProcedure:       false,
+	fairleadv1connect.PeerDiffAPIServiceDiffPeerProcedure:          false,
+	fairleadv1connect.PeerDiffAPIServiceReconcilePeerProcedure:     false,
 	fairleadv1connect.PeeringAPIServiceListExportsProcedure:        false,
 	fairleadv1connect.PeeringAPIServiceResolvePeerServiceProcedure: false,
 

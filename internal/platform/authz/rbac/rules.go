@@ -83,6 +83,9 @@ var rules = map[string]Rule{
 	"ServiceAPIService/UploadArtifact":  {Permission: DeployServices, Scope: AnyScope, Audit: AuditCalls},
 	"ServiceAPIService/HasArtifact":     {Permission: DeployServices, Scope: AnyScope},
 
+	"PeerDiffAPIService/DiffPeer":      readCluster(ReadCluster),
+	"PeerDiffAPIService/ReconcilePeer": writeCluster(ConfigureCluster),
+
 	"JobAPIService/DeployJob":     write(DeployServices, "job"),
 	"JobAPIService/GetJob":        read(ReadServices, "job"),
 	"JobAPIService/ListJobs":      list(ReadServices),
