@@ -96,9 +96,6 @@ func (r *twoRegions) startEU(ctx context.Context, b *bench, cleanup *cleanups) e
 	if c.process, err = start("control", "--region", "eu", "--api", c.api); err != nil {
 		return err
 	}
-	cleanup.add(func() { // a host leaves its instances running
-		runCommand(context.Background(), c.data, "pkill", "-f", c.data)
-	})
 	for role, args := range map[string][]string{
 		"gateway": {"--listen", c.gateway, "--host-listen", "127.0.0.1:0"},
 		"host":    {"--no-isolate", "--port-range", "20000-25999"},

@@ -22,7 +22,7 @@ func (c *controlRole) wirePeering(views *viewwatch.Watch) {
 		Gateways:       func() []string { return c.deploy.State().GatewayListeners().Peer },
 		Audit:          c.audit, Log: c.p.log.With("component", "peering"),
 		Declarations: func(peer string) map[string]string {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond) // views wait meanwhile
 			defer cancel()
 			d, _ := c.peerDiff.Declarations(ctx, peer) // after an error, the peer keeps its last copy
 			return d
